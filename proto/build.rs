@@ -31,6 +31,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Few summaries have an assessment, and every one would be as large.
     tonic_prost_build::configure()
         .boxed(".stratavore.v1.TaskReport.assessment")
+        .boxed(".stratavore.v1.TaskReport.setup")
+        .boxed(".stratavore.v1.SessionSummary.setup_origin")
+        .boxed(".stratavore.v1.SessionSpec.setup")
         .boxed(".stratavore.v1.SessionSummary.change")
         .boxed(".stratavore.v1.Session.change")
         .boxed(".stratavore.v1.SessionSpec.action")

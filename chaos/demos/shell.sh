@@ -13,7 +13,7 @@ fi
 "$stratavore" wait "$project-shell" --for running --timeout 60s >&2
 
 printf 'A shell is running. Next:\n'
-printf 'in a repository: %s init\n' "$(realpath "$stratavore")"
+printf 'in a repository: %s run TASK\n' "$(realpath "$stratavore")"
 printf 'in a browser: %s ui\n' "$stratavore"
 printf 'run: %s attach\n' "$stratavore"
 printf 'run: %s status\n' "$stratavore"

@@ -251,6 +251,7 @@ sandbox:
   rest:
     - "programs/isolation"
     - "programs/sandbox::"
+    - "programs/setups::"
 
 scheduling:
   gate:

@@ -76,6 +76,8 @@ sessions:
   hold: 10m                 # how long a session lives on a silent host; at most lease.hold_max_ms
   task_hold: auto           # for unattended tasks in sandboxes: a duration or off; auto is 45s in a new cluster of three nodes, unless hold is set
   isolation: process        # of launches that name none: process, user, sandbox or container; tasks get at least a sandbox
+  auto_setup: true          # the first task of a project without .stratavore.yaml starts a setup task, and waits for it
+  setup_cost_limit: 5       # of one setup task, in dollars
   keep: ""                  # for example, 90d deletes sessions that have not run for that long
   bytes_max: 107374182400   # of the store on this node
   archive: ""               # s3://bucket/prefix, gs://, az:// or file://

@@ -158,6 +158,7 @@ fn check_and_apply(tx: &mut Tx<'_>, entry: &Entry) -> Result<Accepted, Rejected>
     // `stored` is the short form of the reply that is remembered for retries.
     let Success { reply, stored } = entry.command.apply(tx)?;
     crate::session::check_run::record(tx);
+    crate::setup::advance(tx);
     crate::workflow::advance(tx);
     crate::session::result::record(tx);
     if let Some((request_id, payload)) = dedup_identity {

@@ -33,6 +33,7 @@ pub mod quota;
 pub mod repository;
 pub mod runner;
 pub mod session;
+pub mod setup;
 pub mod spending;
 pub mod state;
 mod time;

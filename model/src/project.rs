@@ -76,6 +76,8 @@ pub struct ProjectRecord {
     /// Whether its tasks get a sandbox only if their launch asks for one. Nodes set it only from cluster version 11 on.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub unsandboxed_tasks: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub setup: Option<Box<crate::setup::ProjectSetup>>,
     /// Like the next two, it matters only to [`crate::migration`].
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub needs_test_reports: bool,

@@ -44,6 +44,8 @@ pub(crate) struct FetchedProjectFile {
     /// `None` if no host that has the directory has answered.
     pub(crate) file: Option<ProjectFile>,
     pub(crate) warnings: Vec<String>,
+    /// A host has found that the directory has none.
+    pub(crate) is_missing: bool,
 }
 
 /// Whether a launch begins with the files of the project's repository.
@@ -97,12 +99,13 @@ impl ProjectFiles {
             let warning = format!(
                 "a host does not answer, so the last known version of {FILE_NAME} is used, if there is one"
             );
-            return Ok(FetchedProjectFile { file: None, warnings: vec![warning] });
+            return Ok(FetchedProjectFile { warnings: vec![warning], ..Default::default() });
         };
         let Some((host, reply)) = answer else { return Ok(FetchedProjectFile::default()) };
         if reply.error.is_empty() {
+            let is_missing = reply.file.as_ref().is_some_and(|file| file.is_missing);
             let file = convert::project::project_file_from_proto(reply.file.unwrap_or_default());
-            return Ok(FetchedProjectFile { file: Some(file), warnings: reply.warnings });
+            return Ok(FetchedProjectFile { file: Some(file), warnings: reply.warnings, is_missing });
         }
         let message = format!(
             "{}/{FILE_NAME} on host {host} cannot be used: {}",

@@ -48,6 +48,9 @@ pub const NODES_HEADER: &str = "stratavore-nodes";
 /// Begins the first note of a start whose setup has failed. The session starts anyway, so its result does not tell.
 pub const SETUP_FAILURE_NOTE: &str = "incomplete setup: ";
 
+/// The feature of a host that runs setup tasks, and uses a project's stored setup.
+pub const SETUP_FEATURE: &str = "project-setup";
+
 /// The ALPN name of the agent protocol. It changes only with an incompatible protocol.
 pub const AGENT_ALPN: &[u8] = b"stratavore-agent/1";
 
@@ -73,11 +76,6 @@ pub fn is_placeholder_in_sandbox(name: &str) -> bool {
         "ANTHROPIC_API_KEY ANTHROPIC_AUTH_TOKEN CLAUDE_CODE_OAUTH_TOKEN CODEX_API_KEY OPENAI_API_KEY";
     name == GIT_TOKEN || logins.split(' ').any(|login| name.split("__").next() == Some(login))
 }
-
-/// The last word of the command of a session with which `init` tries a project file.
-pub const PROOF_MARK: &str = "stratavore-init";
-/// A launch with this variable repairs its `.stratavore.yaml`, so the host neither sets its tree up nor checks it.
-pub const REPAIR_VARIABLE: &str = "SANDBOX_INIT_REPAIR";
 
 /// The recorded reason for a connection that only `agent.egress_private` can allow.
 pub const PRIVATE_ADDRESS_REASON: &str = "private address";

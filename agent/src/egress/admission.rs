@@ -42,6 +42,14 @@ impl Egress {
             .collect()
     }
 
+    /// The targets of the whole run that were refused and never reached, each with the last reason.
+    pub(crate) fn all_refused(&self) -> Vec<(String, String)> {
+        let report = self.report.lock();
+        let refused =
+            report.hosts.iter().filter(|(_, traffic)| traffic.refused > 0 && traffic.connections == 0);
+        refused.map(|(target, traffic)| (target.clone(), traffic.reason.clone())).collect()
+    }
+
     fn note_unadmitted(&self, target: &Target) {
         let mut counts = self.unadmitted.lock();
         if counts.len() < UNADMITTED_MAX {

@@ -22,6 +22,8 @@ pub(super) struct Description<'a> {
     pub(super) rules: Rules,
     pub(super) toolchains: &'a Toolchains,
     pub(super) is_redirected: bool,
+    /// In a setup task, only a try does.
+    pub(super) starts_servers: bool,
     /// The mount points of the environment.
     pub(super) layers: Vec<PathBuf>,
     pub(super) file: &'a DevContainer,
@@ -155,6 +157,9 @@ impl Description<'_> {
     }
 
     fn servers(&self) -> Option<String> {
+        if !self.starts_servers {
+            return None;
+        }
         let all = Vec::from_iter(
             self.settings.servers.iter().map(|(engine, server)| servers::describe(*engine, server)),
         );

@@ -26,14 +26,14 @@ pub(crate) const RESULT_FILE: &str = "trial.json";
 /// What a warden needs to start fresh sandboxes from another thread. They end with its process.
 pub(crate) struct FreshSandboxes {
     pub(crate) session: SandboxContext,
-    file: DevContainer,
+    file: Arc<DevContainer>,
     egress: Arc<Egress>,
     toolchains: Arc<Toolchains>,
     tasks: tokio::runtime::Handle,
 }
 
 impl FreshSandboxes {
-    pub(super) fn beside(warden: &Warden<'_>, file: DevContainer) -> Self {
+    pub(super) fn beside(warden: &Warden<'_>, file: Arc<DevContainer>) -> Self {
         Self {
             session: warden.context.clone(),
             file,
@@ -75,6 +75,7 @@ impl FreshSandboxes {
         worker: &dyn FileWorker,
         plan: &dyn Fn(Steps, StartLog) -> Vec<u8>,
         timeout: Duration,
+        is_obsolete: &dyn Fn() -> bool,
     ) -> Result<T, Error> {
         let warden = Warden {
             context,
@@ -89,14 +90,25 @@ impl FreshSandboxes {
         let mut env = environment::for_inside(&environment::of_this_process(), defaults, &context.sandbox);
         // With this it could read the session's conversation, and act in its name.
         env.remove(stratavore_proto::access::VARIABLE);
-        let exit = show_plan(context, plan(steps, log))
-            .and_then(|command| warden.run_alone(&started, warden.job(command, env), timeout));
+        let exit = show_plan(context, plan(steps, log)).and_then(|command| {
+            warden.run_alone_unless(&started, warden.job(command, env), timeout, is_obsolete)
+        });
         started.finish();
         match exit {
             Ok((Exit::Code(0), _)) => read_left_file(&context.files, RESULT_FILE).ok_or(Error::NoResult),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(Error::Overdue(timeout.into())),
             _ => Err(Error::NoResult),
         }
+    }
+
+    /// The destinations that the run was refused, each with the reason and whether it is allowed by now.
+    pub(crate) fn refusals(&self) -> Vec<(String, String, bool)> {
+        let rules = self.egress.rules();
+        let describe = |(target, reason): (String, String)| {
+            let is_allowed = rules.allows(&target) && reason != stratavore_proto::PRIVATE_ADDRESS_REASON;
+            (target, reason, is_allowed)
+        };
+        self.egress.all_refused().into_iter().map(describe).collect()
     }
 
     /// What the result of a check can depend on, beside its files.

@@ -18,6 +18,7 @@ pub(crate) enum Phase {
     Files,
     Checkpoint,
     Image,
+    Proof,
     Environment,
     Sandbox,
     Setup,
@@ -36,6 +37,7 @@ impl Phase {
             Self::Files => ("files", "writing the files"),
             Self::Checkpoint => ("checkpoint", "storing the first checkpoint"),
             Self::Image => ("image", "preparing the container image"),
+            Self::Proof => ("proof", "testing the project's setup in a fresh sandbox"),
             Self::Environment => ("environment", "preparing dependencies"),
             Self::Sandbox => ("sandbox", "starting the sandbox"),
             Self::Setup => ("setup", "running the setup"),
@@ -76,6 +78,8 @@ pub(crate) struct StartLog {
     pub(crate) setup_failure: Option<String>,
     /// The last lines that the failed command printed.
     pub(crate) setup_output: Option<String>,
+    /// A new tree has got all that its setup installs.
+    pub(crate) is_installed: bool,
     /// The environment was built from other versions of the files that its setup reads.
     pub(crate) is_build_outdated: bool,
     /// From a task's `.stratavore.yaml`, in millionths of a dollar.

@@ -13,7 +13,12 @@ use super::sandbox::read_left_file;
 const POLL_INTERVAL: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 
 /// Waits until `job` is readable, and meanwhile copies the sandbox's outage to where the host agent reads it.
-pub(super) fn await_reply(job: &impl AsFd, context: &SandboxContext, timeout: Duration) -> io::Result<()> {
+pub(super) fn await_reply(
+    job: &impl AsFd,
+    context: &SandboxContext,
+    timeout: Duration,
+    is_obsolete: &dyn Fn() -> bool,
+) -> io::Result<()> {
     let began = Instant::now();
     let mut excused = Duration::ZERO;
     let mut published: Option<Outage> = None;
@@ -23,6 +28,10 @@ pub(super) fn await_reply(job: &impl AsFd, context: &SandboxContext, timeout: Du
         if poll(&mut [PollFd::new(job, PollFlags::IN)], Some(&POLL_INTERVAL)) == Ok(1) {
             Outage::publish(None, &context.run.0);
             return Ok(());
+        }
+        if is_obsolete() {
+            Outage::publish(None, &context.run.0);
+            return Err(io::ErrorKind::Interrupted.into());
         }
         let outage = read_left_file::<Outage>(&context.files, OUTAGE_FILE)
             .map(|outage| Outage { error: format!("{:.2000}", outage.error), ..outage });

@@ -30,7 +30,7 @@ use super::host_login::Loan;
 use super::images::Images;
 use super::runtime::Container;
 use super::sandbox::{OWN_PROGRAM, SHOWN, workspace};
-use super::setup::{Provided, Steps, compose_command};
+use super::setup::{Provided, Recipe, Steps, compose_command};
 use super::start_log::{Phase, StartLog};
 use super::started::{Control, SOCKET, Started};
 use super::toolchains::{self, Toolchains};
@@ -48,6 +48,8 @@ pub(crate) enum Program<'a> {
         log: &'a StartLog,
         /// Returns the plan for inside.
         plan: &'a dyn Fn(Steps, StartLog) -> Vec<u8>,
+        /// For a setup task. It is called before the sandbox starts, and returns the recipe for that.
+        prove: Option<&'a dyn Fn(FreshSandboxes) -> io::Result<Recipe>>,
         /// Is called just before the entry point starts.
         on_start: &'a dyn Fn(FreshSandboxes) -> io::Result<()>,
     },
@@ -72,7 +74,9 @@ pub(crate) fn run(
     };
     let mut kept = warden.images().map(|images| Kept::open(images, &context.session)).transpose()?;
     let file = warden.images().map(|images| log.time(Phase::Image, |log| warden.provide_image(&images, log)));
-    let file = file.transpose().inspect_err(|_| warden.close_egress())?.unwrap_or_default();
+    let file = Arc::new(file.transpose().inspect_err(|_| warden.close_egress())?.unwrap_or_default());
+    let context = &warden.settle_recipe(&program, &file, &mut log)?;
+    let warden = warden.at(context);
     let (started, steps) =
         warden.open(&file, mounts, kept.as_mut(), &mut log).inspect_err(|_| warden.close_egress())?;
     let defaults = log.time(Phase::Sandbox, |log| warden.begin(&started, &file, log));
@@ -124,17 +128,16 @@ pub(crate) fn run(
     // After a run, the host agent does it. After a failure, the next start tries again and says so.
     kept.filter(|_| context.runner_dir.is_none()).map(|mut kept| kept.settle());
     warden.close_egress();
-    match exit {
-        Ok(exit) => Ok(exec_socket::end_like(exit)),
-        Err(_) => {
-            let runtime = context.sandbox.runtime.as_ref().map_or("bubblewrap", |runtime| runtime.name());
-            eprintln!(
-                "error: the sandbox has ended before its program\ncause: {runtime} {runtime_message}\nnext: stratavore resume {}",
-                context.session
-            );
-            Ok(ExitCode::FAILURE)
-        }
-    }
+    Ok(exit.map_or_else(|_| report_early_end(context, &runtime_message), exec_socket::end_like))
+}
+
+fn report_early_end(context: &SandboxContext, runtime_message: &str) -> ExitCode {
+    let runtime = context.sandbox.runtime.as_ref().map_or("bubblewrap", |runtime| runtime.name());
+    eprintln!(
+        "error: the sandbox has ended before its program\ncause: {runtime} {runtime_message}\nnext: stratavore resume {}",
+        context.session
+    );
+    ExitCode::FAILURE
 }
 
 /// Returns the command that carries the plan out.
@@ -212,6 +215,22 @@ impl<'a> Warden<'a> {
         }
     }
 
+    /// The context in which `program` runs.
+    fn settle_recipe(
+        &self,
+        program: &Program<'_>,
+        file: &Arc<DevContainer>,
+        log: &mut StartLog,
+    ) -> io::Result<SandboxContext> {
+        let mut context = self.context.clone();
+        if let Program::Session { prove: Some(prove), .. } = program {
+            let sandboxes = FreshSandboxes::beside(self, Arc::clone(file));
+            context.recipe =
+                log.time(Phase::Proof, |_| prove(sandboxes)).inspect_err(|_| self.close_egress())?;
+        }
+        Ok(context)
+    }
+
     pub(super) fn prepare_mounts(&self) -> io::Result<Vec<Mount>> {
         mounts::prepare(self.context, self.egress.git(), &self.toolchains)
     }
@@ -259,6 +278,7 @@ impl<'a> Warden<'a> {
             rules: self.egress.rules(),
             toolchains: &self.toolchains,
             is_redirected: started.is_redirected,
+            starts_servers: !self.context.recipe.is_proof,
             layers: provided.layers.into_iter().map(|layer| layer.to).collect(),
             file,
             account: started.ready.account.as_ref(),
@@ -344,6 +364,16 @@ impl<'a> Warden<'a> {
         run: Run,
         timeout: Duration,
     ) -> io::Result<(Exit, Vec<u8>)> {
+        self.run_alone_unless(started, run, timeout, &|| false)
+    }
+
+    pub(super) fn run_alone_unless(
+        &self,
+        started: &Started,
+        run: Run,
+        timeout: Duration,
+        is_obsolete: &dyn Fn() -> bool,
+    ) -> io::Result<(Exit, Vec<u8>)> {
         let job = started.control.open_connection()?;
         // Through the terminal itself, a person could type into a build that serves everybody.
         let nothing = File::open("/dev/null")?;
@@ -361,7 +391,7 @@ impl<'a> Warden<'a> {
                 io::stderr().write_all(&buffer[..count]).ok();
             }
         })?;
-        super::time_limit::await_reply(&job, self.context, timeout)?;
+        super::time_limit::await_reply(&job, self.context, timeout, is_obsolete)?;
         job.set_read_timeout(Some(timeout))?;
         let (exit, _) = wire::receive(&job)?;
         let mut bytes = Vec::new();

@@ -10,8 +10,9 @@ use crate::isolation::devcontainer::{self, Source};
 /// Reads them from the `trusted` commit, or without one from the tree.
 pub(super) fn container_files(tree: PathBuf, trusted: Option<String>) -> Result<devcontainer::Files, Error> {
     // Invalid settings are reported with the setup.
-    let chosen =
-        super::terms::settings(tree.clone(), trusted.clone()).ok().and_then(|settings| settings.devcontainer);
+    let chosen = super::terms::settings(tree.clone(), trusted.clone(), None)
+        .ok()
+        .and_then(|settings| settings.devcontainer);
     let files = match trusted {
         Some(id) => devcontainer::read_files(&Commit { git: Git(&tree), id }, chosen),
         None => devcontainer::read_files(&tree, chosen),

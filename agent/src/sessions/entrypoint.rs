@@ -120,8 +120,9 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
     keep_hidden_secrets(&mut start.secrets, &public_values);
     name_lost_variables();
 
-    if work.is_task && start.kind != Kind::Command {
-        read_cost_limit(&start.tree, &mut log);
+    // A setup task has its own limit.
+    if work.is_task && start.kind != Kind::Command && work.setup.is_none() {
+        read_cost_limit(&start.tree, &work, &mut log);
     }
     let updates_build = updates_build(&work, &log);
     let setup = setup.or_else(|| recipe.settings.setup.clone().filter(|_| updates_build));
@@ -183,10 +184,6 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
         return steward.run_trial(log).map(ExitCode::from).map_err(|error| error.to_string());
     }
     steward.setup_failure = log.failure_lines();
-    if recipe.is_proof && log.setup_failure.is_some() {
-        log.complete(&mut start);
-        return Ok(steward.give_up().into());
-    }
     work.add_notices(&mut start);
     log.complete(&mut start);
     run_program(steward, &work, start, steps.description)
@@ -224,7 +221,6 @@ fn updates_build(work: &Work, log: &StartLog) -> bool {
 fn follows_build(work: &Work, recipe: &Recipe) -> bool {
     recipe.is_due
         && recipe.settings.setup.is_some()
-        && !recipe.is_proof
         && work.purpose == Purpose::Session
         && work.has_check_commands()
         && !work.assessing.gathers_evidence
@@ -233,6 +229,10 @@ fn follows_build(work: &Work, recipe: &Recipe) -> bool {
 /// `watcher` has seen the setup, unless the session has got an environment.
 fn record_build(work: &Work, recipe: &Recipe, start: &Start, watcher: Option<Watcher>, log: &mut StartLog) {
     Build::forget(&start.dir);
+    log.is_installed = log.setup_failure.is_none();
+    if work.setup.is_some() && log.is_installed {
+        super::work::note_installed(&recipe.settings);
+    }
     if !follows_build(work, recipe) || log.setup_failure.is_some() {
         return;
     }
@@ -292,8 +292,9 @@ fn setup_steps<'a>(
         .collect()
 }
 
-fn read_cost_limit(tree: &Path, log: &mut StartLog) {
-    match ProjectFile::read(tree) {
+fn read_cost_limit(tree: &Path, work: &Work, log: &mut StartLog) {
+    let stored = super::stored_setup::text_for(&work.terms, tree);
+    match stored.map_or_else(|| ProjectFile::read(tree), |text| ProjectFile::parse(&text)) {
         Ok(file) => log.cost_limit = file.cost_per_task,
         Err(why) => {
             let text = format!("no cost limit is read from .stratavore.yaml: {why}");
@@ -334,7 +335,11 @@ fn run_program(
 ) -> Result<ExitCode, String> {
     let of_work = work.describe_checks().into_iter().chain(work.describe_publishing(&start.tree));
     let of_preview = work.terms.preview.as_ref().map(super::preview::describe);
-    let descriptions = Vec::from_iter(description.into_iter().chain(of_work).chain(of_preview));
+    let is_plain = work.setup.is_none() && start.kind != Kind::Command;
+    let of_stored =
+        is_plain.then(|| super::stored_setup::describe(&work.terms, &start.tree, &start.dir)).flatten();
+    let descriptions =
+        Vec::from_iter(description.into_iter().chain(of_work).chain(of_preview).chain(of_stored));
     if !descriptions.is_empty() {
         start.add_instructions(&descriptions.join("\n"));
     }

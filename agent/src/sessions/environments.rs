@@ -234,10 +234,12 @@ impl Sessions {
         let describe = move || {
             sandbox.pinned =
                 sandboxes::pin(&sandbox, (&dir.owner, dir.tree_dir(), None), None, Default::default())?.0;
-            let (settings, inputs) =
-                (dir.owner.settings(dir.tree_dir(), None)?, dir.owner.inputs_hash(dir.tree_dir())?);
+            let (settings, inputs) = (
+                dir.owner.settings(dir.tree_dir(), None, None)?,
+                dir.owner.inputs_hash(dir.tree_dir(), None)?,
+            );
             let (run, file) = (RunDir(dir.root.join("run")), dir.root.join("context.json"));
-            sandbox.pinned.registries = dir.owner.used_registries(dir.tree_dir(), None)?;
+            sandbox.pinned.registries = dir.owner.used_registries(dir.tree_dir(), None, None)?;
             sandbox.add_registries_of_host();
             let hosts = super::used_registries::hosts_with(&rules, &sandbox.pinned.registries);
             Rules { network: rules.network, hosts, ..Rules::default() }.save(&run.0)?;

@@ -82,17 +82,18 @@ pub(super) async fn call(
     };
     let mut messages = Vec::new();
     for message in answer.given {
-        let text = Box::pin(text_of(gateway, &message)).await?.unwrap_or_else(|| {
+        let (text, interrupts) = Box::pin(text_of(gateway, &message)).await?.unwrap_or_else(|| {
             warn!(session = gateway.session, message = message.id, "the text of a message is lost");
-            LOST_TEXT.into()
+            (LOST_TEXT.into(), false)
         });
-        messages.push(Message { id: message.id, text, sender: message.sender });
+        let is_push = stratavore_journal::push::announced_in(&text).next().is_some();
+        messages.push(Message { id: message.id, text, sender: message.sender, interrupts, is_push });
     }
     Ok((messages, answer.waiting))
 }
 
-/// `None` if the store has lost a part, or the parts do not make a message.
-async fn text_of(gateway: &GatewayClient, message: &MailMessage) -> Result<Option<String>, Error> {
+/// Also returns whether the message interrupts. `None` if the store has lost a part, or the parts do not make a message.
+async fn text_of(gateway: &GatewayClient, message: &MailMessage) -> Result<Option<(String, bool)>, Error> {
     let mut bytes = Vec::new();
     for part in &message.parts {
         bytes.extend(part.text.as_bytes());
@@ -105,8 +106,9 @@ async fn text_of(gateway: &GatewayClient, message: &MailMessage) -> Result<Optio
     }
     let text = String::from_utf8_lossy(&bytes);
     Ok(match ChatCommand::decode(&text).filter(|_| message.is_line) {
-        None => Some(text.trim_end().into()),
-        Some(Ok(ChatCommand::Say(text))) => Some(text),
+        None => Some((text.trim_end().into(), false)),
+        Some(Ok(ChatCommand::Say(text))) => Some((text, false)),
+        Some(Ok(ChatCommand::Interrupt(text))) => Some((text, true)),
         Some(_) => None,
     })
 }

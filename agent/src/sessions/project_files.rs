@@ -8,9 +8,10 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use stratavore_proposal::FILE_BYTES_MAX;
-use stratavore_settings::project::{Settings, Sources};
+use stratavore_proposal::{Comparison, FILE_BYTES_MAX, Proposal};
+use stratavore_settings::project::{NAME, Settings};
 
+use super::Error;
 use super::work::Git;
 
 /// Well within the timeout of a job, whose failure would end the session.
@@ -31,14 +32,15 @@ impl ProjectFiles<'_> {
     }
 
     /// How the files differ from what the project file with this `content` was derived from.
-    pub(super) fn outdated(self, content: &[u8]) -> Vec<String> {
-        if Sources::parse(content) == Ok(None) {
-            return Vec::new();
-        }
+    pub(super) fn compare(self, content: &[u8]) -> Comparison {
+        let unknown = |why: String| Comparison { differences: vec![why], ..Comparison::default() };
         let paths = match self.paths() {
             Ok(paths) => paths,
             Err(error) => {
-                return vec![format!("the repository's files cannot be listed: {:.200}", error.to_string())];
+                return unknown(format!(
+                    "the repository's files cannot be listed: {:.200}",
+                    error.to_string()
+                ));
             }
         };
         let (start, is_late) = (Instant::now(), Cell::new(false));
@@ -46,25 +48,43 @@ impl ProjectFiles<'_> {
             is_late.set(start.elapsed() > COMPARISON_TIMEOUT);
             if is_late.get() { Err(io::ErrorKind::TimedOut.into()) } else { self.read(path) }
         };
-        let mut differences = stratavore_proposal::outdated(content, &paths, &read);
-        differences.truncate(DIFFERENCES_MAX);
-        if is_late.get() { vec!["comparing it with CI took too long".into()] } else { differences }
+        let mut comparison = stratavore_proposal::compare(content, &paths, &read);
+        comparison.differences.truncate(DIFFERENCES_MAX);
+        if is_late.get() { unknown("comparing it with CI took too long".into()) } else { comparison }
+    }
+
+    /// Whether one of these files, or the project file, is not as the tree's commit has it.
+    pub(super) fn has_uncommitted(self, sources: &BTreeSet<String>) -> bool {
+        if self.commit.is_some() || !self.tree.join(".git").exists() {
+            return false;
+        }
+        let is_source = |path: &str| sources.contains(path) || path == NAME;
+        ["diff -z --name-only --no-renames HEAD --", "ls-files -zo --exclude-standard"].into_iter().any(
+            |words| {
+                Git(self.tree)
+                    .run(words, &[])
+                    .is_ok_and(|listing| listing.split_terminator('\0').any(is_source))
+            },
+        )
     }
 
     fn read(self, path: &str) -> io::Result<Vec<u8>> {
-        let missing = || io::Error::new(io::ErrorKind::NotFound, "the repository has no such file");
         if let Some(commit) = self.commit {
             return Git(self.tree).file(commit, path)?.ok_or_else(missing);
         }
+        let mut content = Vec::new();
+        File::open(self.resolve(path)?)?.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut content)?;
+        Ok(content)
+    }
+
+    fn resolve(self, path: &str) -> io::Result<PathBuf> {
         // Opening a pipe would block.
         let file =
             self.tree.join(path).canonicalize().ok().filter(|file| file.is_file()).ok_or_else(missing)?;
-        if !file.starts_with(self.tree.canonicalize()?) {
-            return Err(io::Error::other("it is a link to a file outside the repository"));
+        match file.strip_prefix(self.tree.canonicalize()?) {
+            Ok(below) => Ok(self.tree.join(below)),
+            Err(_) => Err(io::Error::other("it is a link to a file outside the repository")),
         }
-        let mut content = Vec::new();
-        File::open(file)?.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut content)?;
-        Ok(content)
     }
 
     fn paths(self) -> io::Result<BTreeSet<String>> {
@@ -98,6 +118,29 @@ impl ProjectFiles<'_> {
     }
 }
 
+fn missing() -> io::Error {
+    io::Error::new(io::ErrorKind::NotFound, "the repository has no such file")
+}
+
+/// A job, like the next two: the files that git does not ignore.
+pub(super) fn project_paths(tree: PathBuf) -> Result<BTreeSet<String>, Error> {
+    Ok(ProjectFiles { tree: &tree, commit: None }.paths()?)
+}
+
+/// Where one of those is, after links within the tree.
+pub(super) fn project_path(tree: PathBuf, path: String) -> Result<PathBuf, Error> {
+    Ok(ProjectFiles { tree: &tree, commit: None }.resolve(&path)?)
+}
+
+/// What the rules make of the tree's project file, or else of the `stored` one.
+pub(super) fn first_draft(tree: PathBuf, stored: Option<String>) -> Result<String, Error> {
+    let files = ProjectFiles { tree: &tree, commit: None };
+    let own = files.read(NAME).ok().and_then(|content| String::from_utf8(content).ok());
+    let existing = stored.or(own).unwrap_or_default();
+    let update = Proposal::of(&files.paths()?, &|path| files.read(path)).update(&existing);
+    Ok(update.map_or(existing, |update| update.text))
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -116,7 +159,11 @@ mod tests {
             let files = ProjectFiles { tree, commit };
             let settings = files.read_versions(Settings::parse(FILE.as_bytes()).unwrap());
             let problem = settings.version_files[&Tool::Node].problem.clone().unwrap_or_default();
-            format!("{} {:?} {problem}", settings.tools[&Tool::Node], files.outdated(FILE.as_bytes()))
+            format!(
+                "{} {:?} {problem}",
+                settings.tools[&Tool::Node],
+                files.compare(FILE.as_bytes()).differences
+            )
         };
         assert!(found(None).starts_with("* [] .nvmrc cannot be read: the repository has no such file"));
         fs::write(tree.join(".nvmrc"), "v20\r\n").unwrap();

@@ -1,5 +1,6 @@
 //! Connects a session's plan with its sandbox: what the plan records, and the entry points that run outside and start it.
 
+use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -8,6 +9,7 @@ use stratavore_journal::Pinned;
 use stratavore_proto::model_api::ModelApi;
 use stratavore_proto::v1;
 use stratavore_settings::dirs;
+use stratavore_settings::project::Settings;
 
 use super::session_dir::{self, RunPlan};
 use super::{Error, Owner, Sessions};
@@ -15,8 +17,8 @@ use crate::isolation::container::kept::Kept;
 use crate::isolation::container::registries::TrustedRegistries;
 use crate::isolation::images::Images;
 use crate::isolation::sandbox::{AGENT_HOME, RunDir, Sandbox, history_dir, workspace};
-use crate::isolation::setup::Steps;
 use crate::isolation::setup::reads::Fingerprints;
+use crate::isolation::setup::{Recipe, Steps};
 use crate::isolation::start_log::StartLog;
 use crate::isolation::warden::{self, Program};
 use crate::isolation::{FileWorker, SandboxContext, exec_socket};
@@ -260,9 +262,24 @@ impl RunPlan {
 
 /// Runs the session's entry point again, inside.
 pub(super) fn run_session(plan: &RunPlan, sandbox: Sandbox, path: &Path) -> ExitCode {
+    let proved = OnceCell::new();
+    let prove = |sandboxes| {
+        let setup = plan.work.setup.clone().unwrap_or_default();
+        let recipe = super::assessment::setup_lab::begin(plan, &setup, sandboxes)?;
+        // The coding agent's tries start the services themselves.
+        let settings = Settings {
+            refresh: None,
+            services: None,
+            servers: Default::default(),
+            ..recipe.settings.clone()
+        };
+        proved.get_or_init(|| RunPlan { recipe: Recipe { settings, ..recipe.clone() }, ..plan.clone() });
+        Ok(recipe)
+    };
     let program = Program::Session {
         log: &plan.start_log,
-        plan: &|steps, log| plan.for_inside(steps, log),
+        plan: &|steps, log| proved.get().unwrap_or(plan).for_inside(steps, log),
+        prove: if plan.work.setup.is_some() { Some(&prove) } else { None },
         on_start: &|sandboxes| super::assessment::trials::start(plan, sandboxes),
     };
     let context = context(plan, sandbox, path);

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use stratavore_proto::v1::EgressRules;
 use stratavore_settings::file;
+use stratavore_settings::project::NAME;
 use stratavore_settings::project::used_registries::{APT, CONDA, PYPI, is_searched, of_files};
 
 use super::Error;
@@ -12,17 +13,22 @@ use super::work::Git;
 use crate::isolation::sandbox::Sandbox;
 use crate::isolation::setup::tools::has_micromamba;
 
-/// A job: the registries that the files of `commit` use, or without one those of the tree.
-pub(super) fn used_registries(tree: PathBuf, commit: Option<String>) -> Result<Vec<String>, Error> {
+/// A job: the registries that the files of `commit` use, or without one those of the tree. `project_file` takes the place of theirs.
+pub(super) fn used_registries(
+    tree: PathBuf,
+    commit: Option<String>,
+    project_file: Option<String>,
+) -> Result<Vec<String>, Error> {
+    let given = |path: &str| project_file.clone().filter(|_| path == NAME);
     let used = if let Some(commit) = commit {
         let git = Git(&tree);
         let listing = git.run("ls-tree -rz --name-only", &[&commit])?;
         let paths = Vec::from_iter(listing.split_terminator('\0').map(String::from));
-        of_files(&paths, |path| file::decode(&git.file(&commit, path).ok()??).ok())
+        of_files(&paths, |path| given(path).or_else(|| file::decode(&git.file(&commit, path).ok()??).ok()))
     } else {
         let read =
             |path: &str| tree.join(path).is_file().then(|| file::read(&tree.join(path)).ok()?).flatten();
-        of_files(&searched_files(&tree)?, read)
+        of_files(&searched_files(&tree)?, |path| given(path).or_else(|| read(path)))
     };
     Ok(used.into_iter().map(String::from).collect())
 }
@@ -81,13 +87,13 @@ mod tests {
         let git = Git(tree);
         fs::create_dir(tree.join("web")).unwrap();
         fs::write(tree.join("web/package.json"), "{}").unwrap();
-        assert_eq!(used_registries(tree.into(), None).unwrap(), ["@npm"]);
+        assert_eq!(used_registries(tree.into(), None, None).unwrap(), ["@npm"]);
         git.run("init -q", &[]).unwrap();
         git.run("add .", &[]).unwrap();
         git.run("-c user.name=test -c user.email=test@example.invalid commit -qm first", &[]).unwrap();
         fs::write(tree.join("Makefile"), "all:\n\tcargo publish\n").unwrap();
-        assert_eq!(used_registries(tree.into(), None).unwrap(), ["@cargo", "@npm"]);
-        assert_eq!(used_registries(tree.into(), git.commit_of("HEAD")).unwrap(), ["@npm"]);
+        assert_eq!(used_registries(tree.into(), None, None).unwrap(), ["@cargo", "@npm"]);
+        assert_eq!(used_registries(tree.into(), git.commit_of("HEAD"), None).unwrap(), ["@npm"]);
     }
 
     #[test]

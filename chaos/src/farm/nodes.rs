@@ -120,6 +120,12 @@ impl LocalFarm {
         if let Some(step) = &node.dies_at_step {
             command.env("STRATAVORE_TEST_DIE_AT_STEP", step);
         }
+        // Most tests have a scripted model and no project file. Earlier releases refuse the setting.
+        if !self.plan.has_auto_setup
+            && [Binaries::locate().node(), Binaries::of_this_build().node()].contains(&program)
+        {
+            command.env("STRATAVORE_SESSIONS__AUTO_SETUP", "false");
+        }
         if self.configuration().exists() {
             command.arg("--config").arg(self.configuration());
         }

@@ -23,6 +23,7 @@ pub struct Plan {
     kept_log_entries: Option<u64>,
     networked: bool,
     ipv6_only: bool,
+    pub(super) has_auto_setup: bool,
     /// The command that nodes and agents are started through.
     pub(super) wrapper: &'static [&'static str],
     more: String,
@@ -56,6 +57,7 @@ impl Default for Plan {
             kept_log_entries: None,
             networked: false,
             ipv6_only: false,
+            has_auto_setup: false,
             wrapper: &[],
             more: String::new(),
             programs: None,
@@ -65,6 +67,13 @@ impl Default for Plan {
 }
 
 impl Plan {
+    /// Leaves `sessions.auto_setup` at its default, so that a project's first task starts a setup task.
+    #[must_use]
+    pub fn auto_setup(mut self) -> Self {
+        self.has_auto_setup = true;
+        self
+    }
+
     /// Sets the number of slots on each host.
     #[must_use]
     pub fn slots(mut self, slots: u32) -> Self {

@@ -8,6 +8,8 @@ pub(crate) struct Conversation<'a> {
     pub(crate) message: &'a str,
     /// All of the user's messages, oldest first.
     pub(crate) messages: Vec<&'a str>,
+    /// The messages that Claude Code has added to the turn of the newest one.
+    pub(crate) corrections: Vec<&'a str>,
     /// How many tools the model has called since that message.
     pub(crate) calls: usize,
     /// A background command has ended since then.
@@ -26,6 +28,11 @@ fn list(value: &Value) -> &[Value] {
 
 fn is_notification(text: &str) -> bool {
     text.contains("<task-notification>\n<task-id>")
+}
+
+fn corrections_in(text: &str) -> impl Iterator<Item = &str> {
+    let (before, after) = crate::CORRECTION_FRAME;
+    text.split(before).skip(1).filter_map(move |rest| Some(rest.split_once(after)?.0))
 }
 
 /// The shell commands that have a result without an error, in a request of the Messages API.
@@ -63,14 +70,23 @@ impl<'a> Conversation<'a> {
                 (text.starts_with('<') && text.ends_with('>'))
                     || text.starts_with("[Image: source: ")
                     || is_notification(text)
+                    || corrections_in(text).next().is_some()
             };
             found.messages.extend(texts.clone().filter_map(Value::as_str).filter(|_| item["role"] == "user"));
             let has_notification = texts.clone().filter_map(Value::as_str).any(is_notification);
             if item["role"] == "user"
                 && let Some(text) =
-                    texts.filter_map(Value::as_str).map(str::trim).rfind(|text| !is_generated(text))
+                    texts.clone().filter_map(Value::as_str).map(str::trim).rfind(|text| !is_generated(text))
             {
                 (found.message, found.calls, found.is_notified) = (text, 0, false);
+                found.corrections.clear();
+            }
+            // For some models it is part of the tool's result.
+            let results = blocks.iter().map(|block| &block["content"]);
+            if found.calls > 0 {
+                found
+                    .corrections
+                    .extend(results.chain(texts).filter_map(Value::as_str).flat_map(corrections_in));
             }
             found.is_notified |= has_notification;
             // Codex passes a task to a sub-agent in this form.

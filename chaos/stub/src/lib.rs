@@ -33,6 +33,12 @@ use api::Api;
 use conversation::Conversation;
 pub use fault::Fault;
 
+/// What Claude Code puts before and after a message that has come during a turn.
+pub const CORRECTION_FRAME: (&str, &str) = (
+    "The user sent a new message while you were working:\n",
+    "\n\nThis is how Claude Code surfaces messages",
+);
+
 /// A request, recorded when it arrived and so before any `wait:` step. A refused request has no tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
@@ -263,7 +269,11 @@ impl Shared {
             .iter()
             .rev()
             .find_map(|message| tasks.iter().rfind(|task| message.contains(&task.words)));
-        if let Some((_, script)) = lessons.iter().rfind(|(words, _)| conversation.message.contains(words)) {
+        let lesson = |message: &str| lessons.iter().rfind(|(words, _)| message.contains(words));
+        for correction in &mut conversation.corrections {
+            *correction = lesson(correction).map_or(*correction, |(_, script)| script);
+        }
+        if let Some((_, script)) = lesson(conversation.message) {
             conversation.message = script;
         } else if let Some(task) = task {
             conversation.message = &task.script;
@@ -272,6 +282,7 @@ impl Shared {
                     script::calls_through(&task.script, &conversation::finished_commands(body));
             }
         }
+        script::turn_to_corrections(&mut conversation);
         let mut answer = script::answer(&conversation);
         let fault = self.next_fault(&request).or_else(|| Some(self.limit(&request, answer.limit?)));
         answer.refusal = fault.as_ref().and_then(|fault| fault.refusal(&request)).or(answer.refusal);

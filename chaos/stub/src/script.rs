@@ -61,6 +61,16 @@ pub(crate) fn answer(conversation: &Conversation) -> Answer {
     Answer { text: lines.join("\n"), ..answer }
 }
 
+/// Makes the remaining calls of a script first, and then goes on with the next message that has come meanwhile.
+pub(crate) fn turn_to_corrections(conversation: &mut Conversation) {
+    for correction in std::mem::take(&mut conversation.corrections) {
+        let script = conversation.message.rsplit("\n\n").map(steps).find(|steps| !steps.is_empty());
+        let calls = script.iter().flatten().filter(|(verb, _)| CALLS.contains(verb)).count();
+        let Some(later_calls) = conversation.calls.checked_sub(calls) else { return };
+        (conversation.message, conversation.calls) = (correction, later_calls);
+    }
+}
+
 /// How many of the script's calls there are up to the last one that is among `commands`.
 pub(crate) fn calls_through(script: &str, commands: &[&str]) -> usize {
     let mut calls = steps(script);

@@ -64,6 +64,7 @@ mod roles;
 mod sandbox;
 mod scripts;
 mod sessions;
+mod setups;
 mod sign_on;
 mod ssh_install;
 mod stacks;

@@ -23,7 +23,7 @@ pub struct Gate {
 }
 
 /// FNV-1a. It is stored in project files, so it must never change.
-fn digest(text: &str) -> String {
+pub(crate) fn digest(text: &str) -> String {
     let step = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
     format!("{:08x}", text.bytes().fold(0x811c_9dc5, step))
 }

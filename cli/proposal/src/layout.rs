@@ -166,6 +166,19 @@ impl Layout {
         self.lines.drain(at..self.body(at).end);
     }
 
+    /// Adds an item before the one at `index`, or else at the end.
+    pub(crate) fn insert_item(&mut self, path: &[&str], index: usize, lines: &[String]) {
+        let Some(list) = self.entry(path) else { return };
+        self.unfold(list);
+        match self.children(Some(list)).get(index) {
+            Some(&at) => {
+                let pad = indentation(&self.lines[at]).to_owned();
+                self.lines.splice(at..at, lines.iter().map(|line| indented(&pad, line)));
+            }
+            None => drop(self.append(Some(list), lines)),
+        }
+    }
+
     /// A list that has lost its last item is removed too.
     pub(crate) fn remove_item(&mut self, path: &[&str], index: usize) -> Option<()> {
         let list = self.find(path)?;

@@ -7,6 +7,7 @@ mod commands;
 mod containers;
 mod destinations;
 mod dotenv;
+mod draft;
 mod effects;
 mod fallback;
 mod gates;
@@ -41,6 +42,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use stratavore_settings::project::{SourceVersion, Tool};
 
 pub use self::containers::{Devcontainer, Services, needs_of_compose};
+pub use self::draft::{Draft, NOTHING_FOUND, NewFiles};
 pub use self::gates::Gate;
 pub use self::known_failures::{with_known_failures, with_waivers};
 pub use self::omission::{Omission, Reason};
@@ -50,7 +52,7 @@ pub use self::render::OMISSIONS_HEADING;
 pub use self::script::Script;
 pub use self::servers::Unapplied;
 pub use self::services::{COMPOSE_FILE, unreachable_in};
-pub use self::sources::outdated;
+pub use self::sources::{Comparison, compare, outdated};
 pub use self::suites::Suite;
 pub use self::tree::{FILE_BYTES_MAX, ReadFile};
 use self::tree::{Tree, is_within};
@@ -86,6 +88,8 @@ pub struct Proposal {
     /// All gates of CI, whether they run or not. Like `versions`, they stay as they were found when the proposal is revised.
     pub gates: Vec<Gate>,
     pub versions: Vec<SourceVersion>,
+    /// What identifies each step of the setup that comes from CI.
+    pub installs: Vec<String>,
     /// The file has checks already, so each of these may be given up.
     pub extends_checks: bool,
     /// The gates of CI that no check runs, by name.
@@ -96,6 +100,8 @@ pub struct Proposal {
     pub ci_files: Vec<String>,
     /// The repository lints its YAML files with yamllint, whose rules no tool can apply.
     pub has_yamllint: bool,
+    /// The repository has a web server, which the proposed setup does not install.
+    pub lacks_preview: bool,
     /// The browser opens the first one.
     pub preview: Vec<PreviewServer>,
     pub services: Option<Services>,
@@ -148,27 +154,12 @@ pub struct Check {
     pub gate: Option<Gate>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// It runs a package's main tests. `simpler` takes its place if it fails.
-    Test { simpler: Option<Substitute> },
+    /// It runs a package's main tests. If it fails, only a coding agent or a person can find another command.
+    Test,
     /// A lint, a build or further tests, which often fail only because something differs from CI here.
     Optional,
-}
-
-/// The manifest's test command, in place of CI's.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Substitute {
-    /// It starts the same test runners, and CI gives those no other configuration.
-    SameTests(String),
-    OtherTests(String),
-}
-
-impl Substitute {
-    fn command(&self) -> &str {
-        let (Self::SameTests(command) | Self::OtherTests(command)) = self;
-        command
-    }
 }
 
 /// From the most important to the least.
@@ -182,7 +173,7 @@ pub enum Purpose {
 
 impl Check {
     fn new(run: impl Into<String>, purpose: Purpose) -> Self {
-        let role = if purpose == Purpose::Test { Role::Test { simpler: None } } else { Role::Optional };
+        let role = if purpose == Purpose::Test { Role::Test } else { Role::Optional };
         Self {
             script: Script::new("", run),
             without_coverage: None,
@@ -222,6 +213,7 @@ impl Proposal {
         proposal.has_yamllint = tree.top().files().any(|path| path.starts_with(".yamllint"))
             || proposal.checks.iter().any(|check| check.script.run.contains("yamllint"));
         (proposal.sources, proposal.notes, proposal.omitted) = tree.into_findings();
+        proposal.lacks_preview = proposal.notes.iter().any(|note| note.ends_with(preview::NOT_INSTALLED));
         proposal.fit_into_file();
         proposal
     }
@@ -238,6 +230,7 @@ impl Proposal {
         installed.move_pinned_linters_last(&mut proposal);
         proposal.tools = versions::choose(tree, &proposal, &installed.languages, pins, &jobs);
         proposal.versions = proposal.found_versions();
+        proposal.installs = proposal.found_installs();
         proposal.ci_files = ci::files(tree, &jobs);
         let mut gates = Vec::from_iter(proposal.checks.iter().filter_map(|check| check.gate.clone()));
         for (gate, reason) in tree.take_unrun_gates() {

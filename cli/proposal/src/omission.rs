@@ -62,8 +62,6 @@ pub enum Reason {
     Fails,
     #[error("fails in a fresh sandbox, perhaps for lack of {0}")]
     FailsWithout(String),
-    #[error("fails in a fresh sandbox, and {0:.40} in its place may run other tests")]
-    Replaced(String),
     #[error("needs the output of a step that is left out")]
     AfterLostStep,
     #[error("may not work here, and other checks test the same packages")]

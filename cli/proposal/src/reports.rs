@@ -7,7 +7,7 @@ use stratavore_commands::{Amender, Edit, Kind, Plan, Runner, Step, ini_value, wi
 
 use crate::pattern::mentions;
 use crate::tree::{Tree, absolute, relative};
-use crate::{Proposal, Purpose, Role, Substitute, shell};
+use crate::{Proposal, Purpose, shell};
 
 const PYTHON_SETTINGS: &str = "pyproject.toml setup.cfg tox.ini pytest.ini .coveragerc .coveragerc.toml";
 const GO_PROFILES: [&str; 5] = ["coverage.out", "cover.out", "coverage.txt", "profile.cov", "c.out"];
@@ -16,15 +16,7 @@ pub(crate) fn adapt_checks(proposal: &mut Proposal, tree: &Tree<'_>) {
     let setup = proposal.setup_commands().join("\n");
     for check in proposal.checks.iter_mut().filter(|check| check.purpose == Purpose::Test) {
         let dir = absolute(&check.script.dir);
-        if let Role::Test { simpler: Some(Substitute::SameTests(run) | Substitute::OtherTests(run)) } =
-            &mut check.role
-        {
-            *run = with_usable_report(tree, &dir, run);
-        }
         let plain = with_usable_report(tree, &dir, &check.script.run);
-        if matches!(&check.role, Role::Test { simpler: Some(other) } if other.command() == plain) {
-            check.role = Role::Test { simpler: None };
-        }
         let coverage = Coverage { tree, setup: &setup, command: &plain };
         let amender = Amender { files: tree, dir: &dir, edit: &|step| coverage.options(step) };
         let wrapped = coverage

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    CHECKS_MAX, Check, Omission, Origin, Proposal, Purpose, Reason, Role, Script, Services, Substitute,
-    Variables, translate,
+    CHECKS_MAX, Check, Omission, Origin, Proposal, Purpose, Reason, Role, Script, Services, Variables,
+    translate,
 };
 
 /// A project file takes 64 KiB, and `init` adds to the proposal.
@@ -29,21 +29,12 @@ impl Proposal {
                 next.checks.push(Check { script, without_coverage: None, ..check.clone() });
                 continue;
             }
-            let lost = check.origin.lost_steps.first();
-            let mut reason = Some(lost.map_or(Reason::Fails, |step| Reason::FailsWithout(step.what.clone())));
-            if let Role::Test { simpler } = &check.role
-                && !self.extends_checks
-            {
-                let mut check = Check { role: Role::Test { simpler: None }, ..check.clone() };
-                let run = simpler.as_ref()?.command();
-                check.script.run = run.into();
-                reason =
-                    matches!(simpler, Some(Substitute::OtherTests(_))).then(|| Reason::Replaced(run.into()));
-                if !next.checks.iter().chain(&self.checks).any(|other| other.script == check.script) {
-                    next.checks.push(check);
-                }
+            if check.is_required() && !self.extends_checks {
+                return None;
             }
-            next.not_run.extend(reason.and_then(|reason| check.lost_gate(&reason)));
+            let lost = check.origin.lost_steps.first();
+            let reason = lost.map_or(Reason::Fails, |step| Reason::FailsWithout(step.what.clone()));
+            next.not_run.extend(check.lost_gate(&reason));
             next.failing.push(command);
         }
         next.drop_unused_steps(&self.origins());
@@ -125,7 +116,7 @@ impl Proposal {
         if !self.checks.iter().any(Check::is_required)
             && let Some(check) = self.checks.iter_mut().find(|check| check.purpose == Purpose::Test)
         {
-            check.role = Role::Test { simpler: None };
+            check.role = Role::Test;
         }
     }
 
@@ -158,8 +149,8 @@ impl Proposal {
         while is_too_large(self) {
             self.notes.insert("the commands are too large for one file, so some are left out".into());
             if self.checks.is_empty() {
-                let Self { notes, gates, versions, not_run, .. } = std::mem::take(self);
-                *self = Self { notes, gates, versions, not_run, ..Self::default() };
+                let Self { notes, gates, versions, installs, not_run, .. } = std::mem::take(self);
+                *self = Self { notes, gates, versions, installs, not_run, ..Self::default() };
             }
             self.drop_check(Reason::TooLarge);
         }

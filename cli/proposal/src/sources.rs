@@ -1,19 +1,24 @@
-//! Records in a project file what it was derived from, and says how a repository has moved on since. Only gates and versions are
-//! compared, so a comment, a renamed job or a new version of a dependency makes no difference.
+//! Records in a project file what it was derived from, and says how a repository has moved on since. Only gates, installation steps and
+//! versions are compared, so a comment, a renamed job or a new version of a dependency makes no difference.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
-use stratavore_settings::project::{Engine, Settings, SourceJob, SourceVersion, Sources, Tool};
+use stratavore_settings::project::{
+    CheckSettings, Engine, Settings, SourceJob, SourceVersion, Sources, Tool,
+};
 
-use crate::gates::{Gate, one_line};
+use crate::gates::{Gate, digest, one_line};
 use crate::layout::Layout;
-use crate::pattern::file_name;
+use crate::pattern::{file_name, is_in};
 use crate::render::{command, excerpt, indent, scalar, section};
 use crate::tree::{ReadFile, Tree};
-use crate::{Proposal, unique};
+use crate::{Proposal, Script, Step, Variables, unique};
 
 const HEADING: &str = "# Written by `stratavore init`. Results warn when CI or a version differs from this.";
+/// They do not change what is installed.
+const QUIET_OPTIONS: &str = "-q --quiet --silent --verbose --no-audit --no-fund --no-progress --prefer-offline --no-interaction --no-ansi";
+const INSTALLS_MAX: usize = 50;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Difference<'a> {
@@ -25,6 +30,8 @@ pub(crate) enum Difference<'a> {
         command: &'a str,
     },
     Version(&'a SourceVersion),
+    NewInstall(&'a str),
+    RemovedInstall(&'a str),
 }
 
 impl fmt::Display for Difference<'_> {
@@ -40,6 +47,8 @@ impl fmt::Display for Difference<'_> {
             Self::Version(SourceVersion { file, name, version }) => {
                 format!("{file} now asks for {name} {version}")
             }
+            Self::NewInstall(command) => format!("CI now installs with `{command:.70}`"),
+            Self::RemovedInstall(command) => format!("CI no longer installs with `{command:.70}`"),
         };
         f.write_str(&excerpt(&text, 200))
     }
@@ -54,21 +63,58 @@ pub(crate) fn own_version(workspace: &Settings, name: &str) -> Option<String> {
     file.or_else(|| Some(workspace.tools.get(&tool)?.to_string()))
 }
 
-/// How a repository differs from what its project file was derived from, in a phrase each. A file without a record never differs.
-///
+/// A repository beside its project file.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Comparison {
+    /// How it differs from what the file was derived from, in a phrase each. A file without a record never differs.
+    pub differences: Vec<String>,
+    /// The same for all repositories with the same gates, installation steps and versions.
+    pub digest: String,
+    /// The files that decide those.
+    pub sources: BTreeSet<String>,
+}
+
 /// `paths` are as for [`Proposal::of`].
 #[must_use]
-pub fn outdated(content: &[u8], paths: &BTreeSet<String>, read: ReadFile<'_>) -> Vec<String> {
-    let record = match Sources::parse(content) {
-        Ok(Some(record)) => record,
-        Ok(None) => return Vec::new(),
-        Err(why) => return vec![excerpt(&why, 200)],
-    };
+pub fn compare(content: &[u8], paths: &BTreeSet<String>, read: ReadFile<'_>) -> Comparison {
     let tree = Tree::new(paths, read);
     let mut proposal = Proposal::of_ci_and_manifests(&tree);
-    (_, proposal.notes, _) = tree.into_findings();
-    let workspace = Settings::parse(content).unwrap_or_default();
-    unique(proposal.differences(&record, &workspace).iter().map(ToString::to_string))
+    (proposal.sources, proposal.notes, _) = tree.into_findings();
+    let differences = match Sources::parse(content) {
+        Ok(Some(record)) => {
+            let workspace = Settings::parse(content).unwrap_or_default();
+            let mut all = unique(proposal.differences(&record, &workspace).iter().map(ToString::to_string));
+            let has_no_checks = CheckSettings::parse(content) == Ok(CheckSettings::default());
+            let is_bare = has_no_checks && record.gates.is_empty() && !workspace.has_setup();
+            if all.is_empty() && is_bare && proposal.has_tests() {
+                all.push("the repository now has tests".into());
+            }
+            all
+        }
+        Ok(None) => Vec::new(),
+        Err(why) => vec![excerpt(&why, 200)],
+    };
+    let record = record_lines(&proposal.record(&Settings::default()));
+    let derived = [record, proposal.setup_commands(), proposal.check_commands()].concat();
+    Comparison { differences, digest: digest(&derived.join("\n")), sources: proposal.sources }
+}
+
+/// See [`Comparison::differences`].
+#[must_use]
+pub fn outdated(content: &[u8], paths: &BTreeSet<String>, read: ReadFile<'_>) -> Vec<String> {
+    compare(content, paths, read).differences
+}
+
+/// What tells an installation command from others.
+pub(crate) fn install_identity(command: &str) -> String {
+    one_line(&Vec::from_iter(command.split_whitespace().filter(|word| !is_in(word, QUIET_OPTIONS))).join(" "))
+}
+
+impl Step {
+    /// Variables do not count, since the file may set them elsewhere.
+    pub(crate) fn identity(&self) -> String {
+        install_identity(&Script::new(&self.script.dir, &self.script.run).at_top(&Variables::new()))
+    }
 }
 
 impl Proposal {
@@ -94,6 +140,11 @@ impl Proposal {
             }
         }
         all
+    }
+
+    pub(crate) fn found_installs(&self) -> Vec<String> {
+        let of_ci = self.setup.iter().filter(|step| step.needed_by.iter().any(|origin| origin.is_job));
+        unique(of_ci.map(Step::identity).take(INSTALLS_MAX))
     }
 
     pub(crate) fn differences<'a>(
@@ -128,6 +179,10 @@ impl Proposal {
                 job.commands.iter().filter(|command| self.gates.iter().all(|gate| gate.command != **command));
             all.extend(removed.map(|command| Difference::RemovedGate { job, command }));
         }
+        let new = self.installs.iter().filter(|command| !record.installs.contains(command));
+        all.extend(new.map(|command| Difference::NewInstall(command)));
+        let removed = record.installs.iter().filter(|command| !self.installs.contains(command));
+        all.extend(removed.map(|command| Difference::RemovedInstall(command)));
         all
     }
 
@@ -148,7 +203,8 @@ impl Proposal {
         }
         let is_copied =
             |found: &&SourceVersion| own_version(workspace, &found.name).as_ref() != Some(&found.file);
-        Sources { gates, versions: self.versions.iter().filter(is_copied).cloned().collect() }
+        let versions = self.versions.iter().filter(is_copied).cloned().collect();
+        Sources { gates, versions, installs: self.installs.clone() }
     }
 
     /// The project file with a current `sources` section. `None` if it is invalid, or written in a way that cannot be extended.
@@ -184,5 +240,6 @@ fn record_lines(record: &Sources) -> Vec<String> {
         ]
     });
     let gates = if gates.is_empty() { vec!["gates: []".into()] } else { section("gates", gates) };
-    section("sources", [vec![HEADING.into()], gates, section("versions", versions)].concat())
+    let installs = section("installs", record.installs.iter().flat_map(|text| command("-", text)));
+    section("sources", [vec![HEADING.into()], gates, installs, section("versions", versions)].concat())
 }

@@ -8,11 +8,12 @@ use stratavore_settings::project::{self, CheckSettings, Settings, SourceJob, Sou
 use crate::gates::{self, Gate};
 use crate::layout::Layout;
 use crate::render::{check_item, command, excerpt, scalar, tool_value, unrun_item};
-use crate::sources::{Difference, own_version};
+use crate::sources::{Difference, install_identity, own_version};
 use crate::suites::{Suite, unrun_entry};
 use crate::{CHECKS_MAX, Check, Proposal, Reason, Variables, shell};
 
 const COMMANDS: [&str; 2] = ["checks", "commands"];
+const SETUP: [&str; 2] = ["workspace", "setup"];
 const NOT_RUN: [&str; 2] = ["checks", "not_run"];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -150,6 +151,7 @@ impl<'a> Editor<'a> {
                 Difference::NewGate(gate) => self.add_gate(gate),
                 Difference::RemovedGate { job, command } => self.remove_gate(job, command),
                 Difference::Version(found) => self.change_version(found),
+                Difference::NewInstall(_) | Difference::RemovedInstall(_) => continue,
             };
             // Without a record, most of what seems new has always been there.
             match outcome {
@@ -174,7 +176,60 @@ impl<'a> Editor<'a> {
             }
         }
         self.add_setup();
+        // A file without a record may install in any way.
+        for difference in differences.iter().filter(|_| self.record.is_some()) {
+            let outcome = match *difference {
+                Difference::NewInstall(identity) => self.add_install(identity),
+                Difference::RemovedInstall(identity) => self.remove_install(identity),
+                _ => "",
+            };
+            if !outcome.is_empty() {
+                self.changes.push(format!("{difference}; {outcome}"));
+            }
+        }
         Ok(())
+    }
+
+    /// The place in the file's setup of the step that is this command of CI.
+    fn find_step(&self, identity: &str) -> Option<usize> {
+        self.expected.setup.iter().position(|run| {
+            let own = install_identity(run);
+            let (dir, run) = gates::split_command(&own);
+            let run = run
+                .strip_prefix("export ")
+                .and_then(|rest| rest.split_once(" && "))
+                .map_or(run, |(_, run)| run);
+            is_unedited(&project::Check { dir: Some(dir.into()), ..project::Check::plain(run) }, identity)
+        })
+    }
+
+    /// The new step follows the one that it follows in CI.
+    fn add_install(&mut self, identity: &str) -> &'static str {
+        let steps = &self.proposal.setup;
+        let Some(at) = steps.iter().position(|step| step.identity() == identity) else { return "" };
+        let run = self.proposal.step_commands_with(&steps[at..=at], &self.workspace.env).concat();
+        if self.find_step(identity).is_some() || self.expected.setup.iter().any(|old| old.contains(&run)) {
+            return "";
+        }
+        let after = steps[..at].iter().filter_map(|step| self.find_step(&step.identity())).max();
+        let place = after.map_or(if at == 0 { 0 } else { self.expected.setup.len() }, |after| after + 1);
+        self.layout.insert_item(&SETUP, place, &command("-", &run));
+        self.expected.setup.insert(place, run);
+        "it is added to the setup"
+    }
+
+    fn remove_install(&mut self, identity: &str) -> &'static str {
+        // The manifests may ask for the same step, and so may a check that stays.
+        let keeps_checks = self.proposal.gates.is_empty();
+        if keeps_checks || self.proposal.setup.iter().any(|step| step.identity() == identity) {
+            return "its step stays";
+        }
+        let Some(at) = self.find_step(identity) else {
+            return "no step of the setup is exactly that command, so remove its step yourself if it has one";
+        };
+        self.layout.remove_item(&SETUP, at);
+        self.expected.setup.remove(at);
+        "its step is removed"
     }
 
     /// Whether a file without a record already runs or lists a gate.
@@ -340,7 +395,7 @@ impl<'a> Editor<'a> {
         {
             let run = proposal.step_commands_with(std::slice::from_ref(step), &self.workspace.env).concat();
             if !self.expected.setup.iter().any(|old| old.contains(&run)) {
-                let list = self.layout.entry(&["workspace", "setup"]);
+                let list = self.layout.entry(&SETUP);
                 self.layout.append(list, &command("-", &run));
                 self.changes
                     .push(format!("a new job needs `{}`; it is added to the setup", excerpt(&run, 70)));

@@ -37,6 +37,7 @@ use stratavore_proto::v1::runner_service_client::RunnerServiceClient;
 use stratavore_proto::v1::schedule_service_client::ScheduleServiceClient;
 use stratavore_proto::v1::secret_service_client::SecretServiceClient;
 use stratavore_proto::v1::session_service_client::SessionServiceClient;
+use stratavore_proto::v1::setup_service_client::SetupServiceClient;
 use stratavore_proto::v1::task_service_client::TaskServiceClient;
 use stratavore_proto::v1::terminal_service_client::TerminalServiceClient;
 use stratavore_proto::v1::token_service_client::TokenServiceClient;
@@ -519,6 +520,7 @@ macro_rules! services {
 services! {
     projects: ProjectServiceClient,
     runners: RunnerServiceClient,
+    setups: SetupServiceClient,
     tasks: TaskServiceClient,
     terminal: TerminalServiceClient,
     hosts: HostServiceClient,

@@ -83,7 +83,7 @@ pub(crate) async fn run(app: &App, args: NewArgs) -> Result<ExitCode> {
     OK
 }
 
-async fn create(app: &App, args: &NewArgs) -> Result<Project> {
+pub(super) async fn create(app: &App, args: &NewArgs) -> Result<Project> {
     usage::refuse_reserved(&args.name)?;
     let repository = args.repo.clone().map(|url| ProjectRepository {
         url,

@@ -57,6 +57,7 @@ enum EarlierAttempts {
 /// Fails when a key name is unknown, when another user controls the keyboard, or when the cluster refuses the request.
 pub(crate) async fn run(app: &App, args: SendArgs) -> Result<ExitCode> {
     let name = args.runner.clone();
+    let is_interrupt = input_bytes(&args)?.contains(&0x03);
     let sent = match Box::pin(send(app, args)).await {
         Err(failure) if failure.exit_status() == Exit::Conflict && is_resting_agent(app, &name).await => {
             let next = format!("`stratavore run --continue {name} TEXT` resumes it with that message");
@@ -73,6 +74,12 @@ pub(crate) async fn run(app: &App, args: SendArgs) -> Result<ExitCode> {
     {
         view::print_message(&format!(
             "{name} is paused; the message waits until you run `stratavore unpause {name}`"
+        ));
+    }
+    if sent.stored && is_interrupt {
+        view::print_message(&format!(
+            "{name} ends its running tool call, and goes on without it; `stratavore run --continue {name} TEXT` tells it more, \
+             and `stratavore kill {name}` stops it"
         ));
     }
     if sent.unfinished {

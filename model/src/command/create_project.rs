@@ -99,6 +99,7 @@ impl CommandHandler for CreateProject {
             needs_services: false,
             reviewer: None,
             unsandboxed_tasks: false,
+            setup: None,
             // The project's share of a busy cluster, relative to other projects. 0 counts as 1.
             weight: 0,
             // The weakest isolation: runners use the same Unix user as the host agent.

@@ -419,6 +419,7 @@ fn project_for_orphans(name: ProjectName, created_at: crate::Millis) -> ProjectR
         tells_overlaps: false,
         gathers_evidence: false,
         unsandboxed_tasks: false,
+        setup: None,
         needs_test_reports: false,
         needs_check_port: false,
         needs_services: false,

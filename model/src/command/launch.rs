@@ -68,6 +68,7 @@ impl RunnerSpec {
                 // The forge can give another answer to a retry, and release 0.6.0 hashes neither.
                 target: None,
                 includes_commits: false,
+                uses_setup: false,
                 ..*session
             })
         });
@@ -151,6 +152,10 @@ impl Launch {
             let runner = session.runner.filter(|id| tx.state().runner(*id).is_some());
             return Ok(Success::launched(runner.into_iter().collect(), String::new()));
         }
+        // A project has one setup task at a time.
+        if let Some(running) = self.spec.setup_order().and_then(|_| tx.state().running_setup(&self.project)) {
+            return Ok(Success::launched(running.runner.into_iter().collect(), String::new()));
+        }
         let (mut spec, pinned) = self.complete_spec(tx, &project)?;
         session::start::name_environments(tx.state(), &self.project, person, &mut spec);
         crate::spending::check_launch(tx, person, &self.project, &spec, self.no_queue)?;
@@ -220,6 +225,7 @@ impl Launch {
         }
         crate::forge::publishing::complete(tx.state(), &mut spec, &self.project)?;
         crate::runner::sandbox::complete(&mut spec, project)?;
+        crate::setup::complete(tx.state(), &mut spec)?;
         check_spec(tx.state(), &spec)?;
         if let Some(constraints) = &mut spec.constraints {
             *constraints = Arc::new(constraints.validated(tx.state(), &self.project)?);

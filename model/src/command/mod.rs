@@ -10,6 +10,7 @@ mod adopt_runner;
 mod adopt_session;
 mod advance_order;
 mod advance_pull;
+mod advance_setup;
 mod answer_question;
 mod archive_session;
 mod ask_about_task;
@@ -322,6 +323,7 @@ commands! {
     record_listener_progress::RecordListenerProgress,
     stop_overdue::StopOverdue,
     recover_task::RecoverTask,
+    advance_setup::AdvanceSetup in Box,
     withdraw_concern::WithdrawConcern,
     ask_about_task::AskAboutTask,
     open_question::OpenQuestion in Box,

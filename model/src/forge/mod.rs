@@ -2,6 +2,7 @@
 //! to G7 in docs/internals/protocol.md). The leader decides what happens next, in `stratavore_contributions`.
 
 mod contribution;
+mod left_out;
 pub mod outcome;
 pub(crate) mod publishing;
 mod rules;
@@ -11,6 +12,7 @@ use serde::Serialize;
 pub use self::contribution::{
     CiSummary, ContributionRecord, ContributionState, ContributionStatus, ReviewSummary,
 };
+pub use self::left_out::LeftOut;
 pub use self::publishing::{Publishing, Wording};
 pub use self::rules::ForgeRules;
 use crate::apply::reply::Rejected;

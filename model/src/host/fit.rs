@@ -32,6 +32,8 @@ pub struct Need<'a> {
     /// See [`RunnerSpec::needs_docker`].
     pub needs_docker: bool,
     pub required_features: RequiredFeatures,
+    /// It is a setup task, or relies on what one has stored.
+    pub needs_setups: bool,
     /// A host with one of these features is preferred.
     pub environments: &'a [String],
     /// Whether it counts towards [`HostRecord::busy_tasks_max`].
@@ -80,6 +82,7 @@ impl<'a> Need<'a> {
             isolation: spec.isolation,
             needs_docker: spec.needs_docker,
             is_busy_task: is_paced(spec),
+            needs_setups: spec.session.as_ref().is_some_and(|own| own.uses_setup || own.setup.is_some()),
             required_features: spec.session.as_deref().map(RequiredFeatures::of).unwrap_or_default(),
             environments: spec
                 .session
@@ -246,7 +249,11 @@ impl Misfit {
                 !need.isolation.is_offered_by(host)
                     || (need.needs_docker && !need.isolation.has_docker_on(host))
             }
-            Self::Repository => !need.required_features.are_offered_by(host),
+            Self::Repository => {
+                !need.required_features.are_offered_by(host)
+                    || (need.needs_setups
+                        && !host.features.iter().any(|own| own == crate::setup::SETUP_FEATURE))
+            }
             Self::Slots => need.slots > host.slots.saturating_sub(load.slots),
             Self::Cpu => need.cpu_milli > 0 && need.cpu_milli > host.cpu_milli.saturating_sub(load.cpu_milli),
             Self::Memory => {

@@ -52,11 +52,13 @@ fn clear_fields_of_version_10(summary: &mut Summary) {
 }
 
 fn clear_fields_of_version_11(summary: &mut Summary) {
+    summary.setup_origin = None;
     if let Some(change) = &mut summary.change {
         change.commands = None;
     }
     if let Some(report) = &mut summary.report {
         (report.setup_edits, report.discarded) = Default::default();
         report.interruptions.clear();
+        report.setup = None;
     }
 }

@@ -42,7 +42,7 @@ pub struct Opinion {
     pub rounds: u32,
 }
 
-pub(super) fn shorten(text: &mut String, bytes_max: usize) {
+pub(crate) fn shorten(text: &mut String, bytes_max: usize) {
     if text.len() > bytes_max {
         text.truncate(text.floor_char_boundary(bytes_max - '…'.len_utf8()));
         text.push('…');

@@ -45,6 +45,8 @@ pub struct TaskReport {
     pub discarded: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub interruptions: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub setup: Option<Box<crate::setup::SetupReport>>,
 }
 
 impl TaskReport {
@@ -58,6 +60,9 @@ impl TaskReport {
             self.later_replies = vec!["[… more replies are in the transcript …]".into()];
         }
         self.cause.iter_mut().for_each(shorten);
+        if let Some(setup) = &mut self.setup {
+            setup.truncate();
+        }
         self.assessment.iter_mut().for_each(|assessment| assessment.truncate());
         for list in [
             &mut self.denied,

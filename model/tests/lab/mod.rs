@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(dead_code, reason = "several test crates share this file and each uses a part of it")]
 
+pub(crate) mod setups;
 pub(crate) mod sign_on;
 pub(crate) mod tasks;
 

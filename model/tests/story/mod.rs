@@ -114,9 +114,19 @@ pub(crate) fn version_11() -> Lab {
     pulls::second_pull(&mut lab);
     spending::restored_limit(&mut lab);
     lost_names(&mut lab);
+    first_setup(&mut lab);
     // A second leader can repeat the migration.
     lab.apply_as_system(Command::Migrate(Migrate { version: 11 })).unwrap();
     lab
+}
+
+fn first_setup(lab: &mut Lab) {
+    let host = time::joined(lab, "setups");
+    lab.connect_for_setups(host);
+    lab.launch_tasks(vec![super::lab::setups::first_task("unset")]).unwrap();
+    lab.start_setup("setup");
+    lab.prove_setup(host, "setup", "checks: make");
+    assert!(lab.setup().stored.is_some() && !lab.session_named("unset").awaits_setup(&lab.state));
 }
 
 fn lost_names(lab: &mut Lab) {

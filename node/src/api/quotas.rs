@@ -37,7 +37,7 @@ impl Api {
         }
         let spec = convert::runner::spec_from_proto(requested_spec.clone())?;
         if self.raft.read(|state| starts_from_repository(state, &project, &spec)) {
-            let FetchedProjectFile { file, warnings } =
+            let FetchedProjectFile { file, warnings, .. } =
                 Box::pin(self.sessions.repository_file(&project)).await;
             if let Some(file) = file {
                 requested_spec.file = Some(convert::project::file_to_proto(&file));
@@ -48,12 +48,12 @@ impl Api {
         if !self.raft.read(|state| uses_project_dir_on_hosts(state, &project, &spec)) {
             return Ok(Vec::new());
         }
-        let FetchedProjectFile { file, warnings } =
+        let FetchedProjectFile { file, warnings, is_missing } =
             match self.project_files.read(caller.actor(), &project, &spec).await {
                 // A host has reported that the file cannot be used, which normally fails the launch. A launch with `--god=REASON`
                 // is exempt from quotas, so it only gets a warning.
                 Err(refused) if !spec.exemption.is_empty() => {
-                    FetchedProjectFile { file: None, warnings: vec![refused.message] }
+                    FetchedProjectFile { warnings: vec![refused.message], ..Default::default() }
                 }
                 result => result?,
             };
@@ -65,7 +65,8 @@ impl Api {
         };
         // If no host has supplied the file, use the last known content, or else the file that the client sent with the request.
         let file = file.or_else(|| self.raft.read(last_known).or(spec.file).map(|file| *file));
-        requested_spec.file = file.as_ref().map(convert::project::file_to_proto);
+        requested_spec.file =
+            file.map(|file| v1::ProjectFile { is_missing, ..convert::project::file_to_proto(&file) });
         Ok(warnings.into_iter().map(|warning| format!("warning: {warning}")).collect())
     }
 }

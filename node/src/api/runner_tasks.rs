@@ -41,6 +41,7 @@ fn check_only_message(request: &ContinueTaskRequest) -> Result<(), Rejected> {
         Some(Purpose::Plan(_)) => "ask for a plan",
         Some(Purpose::ApprovePlan(_)) => "approve a plan",
         Some(Purpose::Action(_) | Purpose::CheckTurn(_)) => "check or update a session",
+        _ if request.interrupt => "interrupt a session",
         _ if request.fork.is_some() => "fork a session",
         _ if !request.god.is_empty() => "use --god",
         _ if request.cost_limit_micro_usd.is_some() || stratavore_launch::changes_settings(request) => {

@@ -152,6 +152,7 @@ impl Api {
             .propose_and_respond(&caller, &request.request_id, launch_command(tasks), launch_response)
             .await?;
         response.notes.splice(..0, warnings);
+        response.notes.extend(self.setup_note(&response.runners));
         Ok(response)
     }
 

@@ -56,6 +56,10 @@ pub struct Sessions {
     pub task_hold: String,
     /// The isolation of new runners whose launch names none. A project can require more.
     pub isolation: String,
+    /// Whether the first task of a project without a `.stratavore.yaml` starts a setup task, and changed sources start another.
+    pub auto_setup: bool,
+    /// The most that a setup task may cost, in dollars.
+    pub setup_cost_limit: u32,
     /// Sessions that have been inactive this long are deleted. Empty means never.
     pub keep: String,
     /// Size limit of the store on this node.
@@ -77,6 +81,8 @@ impl Default for Sessions {
             is_hold_configured: false,
             task_hold: AUTO.into(),
             isolation: "process".into(),
+            auto_setup: true,
+            setup_cost_limit: 5,
             keep: String::new(),
             bytes_max: 100 << 30,
             archive: String::new(),
@@ -121,6 +127,10 @@ impl Sessions {
     /// Whether a cluster that is created with these settings can give tasks a short hold by default.
     pub(crate) fn wants_task_hold(&self) -> bool {
         self.task_hold != OFF
+    }
+
+    pub(crate) fn setup_limit_micro_usd(&self) -> u64 {
+        u64::from(self.setup_cost_limit) * 1_000_000
     }
 
     /// `None` if `keep` is empty or not a valid duration.
@@ -168,6 +178,9 @@ impl Sessions {
                     "sessions.isolation",
                     format!("{:?} is not process, user, sandbox or container", self.isolation),
                 )
+            }),
+            (self.setup_cost_limit == 0).then(|| {
+                Problem::new("sessions.setup_cost_limit", "it must be at least 1 dollar".to_owned())
             }),
             archive_error.map(|error| Problem::new("sessions.archive", error.to_string())),
         ];

@@ -127,6 +127,11 @@ impl ProjectCluster {
                 tracing::warn!(project = %self.project, warning, "an issue's task starts without the current project file");
             }
             spec.file = fetched.file.filter(|file| *file != ProjectFile::default()).map(Box::new);
+            let lacks_file = false;
+            let uses_setup = self.sessions.relies_on_setup(&self.project, spec, lacks_file).await;
+            if let Some(session) = &mut spec.session {
+                session.uses_setup = uses_setup;
+            }
         }
         pull
     }

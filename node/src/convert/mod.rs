@@ -29,6 +29,7 @@ pub(crate) mod result;
 pub(crate) mod runner;
 pub(crate) mod sandbox;
 pub(crate) mod session;
+pub(crate) mod setup;
 pub(crate) mod spending;
 pub(crate) mod status;
 pub(crate) mod token;

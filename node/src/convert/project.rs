@@ -112,6 +112,7 @@ pub(crate) fn file_to_proto(file: &ProjectFile) -> v1::ProjectFile {
         description: file.description.clone(),
         model: file.model.clone(),
         max_tokens: file.max_tokens,
+        is_missing: false,
     }
 }
 

@@ -312,8 +312,8 @@ pub(crate) fn spec_from_proto(message: v1::RunnerSpec) -> Result<RunnerSpec, Rej
         parent: None,
         file: message
             .file
-            .filter(|file| *file != v1::ProjectFile::default())
             .map(project::project_file_from_proto)
+            .filter(|file| *file != stratavore_model::ProjectFile::default())
             .map(Box::new),
         isolation: isolation::from_proto("spec.isolation", message.isolation)?.unwrap_or_default(),
         image: message.image,
@@ -399,6 +399,9 @@ pub(crate) fn start_request(
         restarts_after_full_disk: record.spec.outlasts_host_faults(state),
         sandbox: None,
         model_refusal: None,
+        stored_setup: state
+            .stored_setup_for(&record.project, &record.spec)
+            .map(super::setup::stored_to_proto),
         check_run: None,
         project_file: record
             .spec

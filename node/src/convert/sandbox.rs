@@ -66,7 +66,7 @@ pub(crate) fn enclose(start: &mut v1::RunnerStart, runner: &RunnerRecord, state:
         gathers_evidence: spec.merge_order().is_none()
             && project.is_some_and(|project| project.gathers_evidence),
         reviewer: project
-            .filter(|_| session.has_conversation())
+            .filter(|_| session.has_conversation() && session.setup.is_none())
             .and_then(|project| super::assessment::reviewer_of(state, project))
             .map(|reviewer| v1::Reviewer {
                 problem: why_no_review(state, session).or(reviewer.problem),

@@ -201,6 +201,7 @@ mod tests {
             tells_overlaps: false,
             gathers_evidence: false,
             unsandboxed_tasks: false,
+            setup: None,
             needs_test_reports: false,
             needs_check_port: false,
             needs_services: false,

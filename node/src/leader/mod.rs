@@ -20,6 +20,7 @@ mod pools;
 mod preemption; // Stops runners of lower priority to make room for queued ones.
 mod quotas;
 pub(crate) mod schedules;
+mod setups;
 pub(crate) mod speculative; // Proposes a launch of runners and their placement on hosts in one Raft append.
 mod task_watch; // Asks about tasks that are at their cost limit or make no progress.
 pub(crate) mod timers;
@@ -147,6 +148,10 @@ impl Leader {
         tasks.spawn_infallible(
             TaskKind::LeaderLoop,
             quotas::run(term.clone(), self.quotas.clone(), stop.clone()),
+        );
+        tasks.spawn_infallible(
+            TaskKind::LeaderLoop,
+            setups::run(term.clone(), self.sessions.clone(), stop.clone()),
         );
         tasks.spawn_infallible(TaskKind::LeaderLoop, preemption::run(term.clone(), stop.clone()));
         self.start_outward_loops(&term, &tasks);

@@ -78,7 +78,8 @@ impl TaskWatch {
             };
             if let Some(reached) = cost_limit::reached(state, runner) {
                 concerns.insert(runner.id, Concern::CostLimit);
-                if asked.is_none() {
+                // A setup ends at its limit, since other tasks wait for it.
+                if asked.is_none() && session.spec.setup_order().is_none() {
                     ask(Concern::CostLimit, cost_question(reached));
                 }
             } else if let Some(progress) = self.progress(state, session, runner) {

@@ -456,6 +456,9 @@ fn describe_wait(reason: &str) -> &'static str {
         QUOTA_REACHED => "waits for a place in a quota",
         _ if reason == Code::NoCapacity.as_str() => "waits for room on a host",
         _ if reason == Code::NoSuitableHost.as_str() => "waits for a suitable host",
+        _ if reason.starts_with("waits for ") && reason.contains("the project") => {
+            "waits for its project's setup"
+        }
         _ if reason.starts_with("waits for ") => "waits for its predecessors",
         _ => "is queued to start",
     }

@@ -16,6 +16,17 @@ use crate::error::ApiError;
 
 const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Whether the session's host, if it has one, brings a message to a turn that is running.
+pub(crate) fn host_delivers_corrections(
+    state: &State,
+    session: &stratavore_model::session::SessionRecord,
+) -> bool {
+    let host = session.owning_runner(state).and_then(|runner| state.host(runner.host?));
+    host.is_none_or(|host| {
+        host.features.iter().any(|feature| feature == stratavore_adapter::mail::CORRECTIONS_FEATURE)
+    })
+}
+
 /// Converts a host's call.
 #[must_use]
 pub fn collection_of(call: MailCall) -> Collection {

@@ -33,6 +33,7 @@ pub(crate) mod repositories;
 mod repository_file;
 mod resend;
 mod restored;
+pub(crate) mod setups;
 mod share;
 mod signed_budgets;
 pub(crate) mod store_only;

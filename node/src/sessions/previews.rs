@@ -142,6 +142,7 @@ impl Sessions {
         // The checkpoint may lack a commit that the source fetched later.
         let terms = Terms {
             settings_commit: terms.settings_commit,
+            source: terms.source,
             preview: source
                 .terms
                 .preview

@@ -61,6 +61,12 @@ impl Sessions {
         reading.to_fetched(|| self.raft.read(|state| file_of_last_launch(state, project, &reading.source.0)))
     }
 
+    /// Whether the base branch has the file, as [`Self::repository_file`] has last read it. `None` if that is unknown.
+    pub(crate) fn repository_has_file(&self, project: &ProjectName) -> Option<bool> {
+        let readings = self.file_readings.0.lock();
+        Some(!readings.get(project)?.known.as_ref()?.content.trim_ascii().is_empty())
+    }
+
     async fn current_reading(&self, project: &ProjectName, source: (String, String)) -> Reading {
         let last = self.file_readings.0.lock().get(project).cloned().filter(|last| last.source == source);
         let began = Instant::now();
@@ -146,13 +152,14 @@ fn parse(content: &[u8]) -> Result<ProjectFile, String> {
         description: parsed.description,
         model: parsed.model,
         max_tokens: parsed.max_tokens,
+        is_missing: false,
     }))
 }
 
 impl Reading {
     fn to_fetched(&self, of_last_launch: impl FnOnce() -> Option<ProjectFile>) -> FetchedProjectFile {
         let (file, why) = match (self.known.as_ref().map(|known| parse(&known.content)), &self.failure) {
-            (Some(Ok(file)), None) => return FetchedProjectFile { file: Some(file), warnings: Vec::new() },
+            (Some(Ok(file)), None) => return FetchedProjectFile { file: Some(file), ..Default::default() },
             (Some(Ok(file)), Some(why)) => (Some(file), why.clone()),
             // A refusal would also stop the task that is to repair the file.
             (Some(Err(why)), _) => (of_last_launch(), format!("the base branch's file is invalid: {why}")),
@@ -167,7 +174,7 @@ impl Reading {
         } else {
             format!("any quotas and model in {NAME} do not apply, because {why}")
         };
-        FetchedProjectFile { file, warnings: vec![warning] }
+        FetchedProjectFile { file, warnings: vec![warning], is_missing: false }
     }
 }
 
@@ -194,7 +201,7 @@ mod tests {
                 known: content.map(|text| Version { commit: None, content: text.into() }),
                 failure: failure.map(String::from),
             };
-            let FetchedProjectFile { file, warnings } = reading.to_fetched(|| of_last_launch.clone());
+            let FetchedProjectFile { file, warnings, .. } = reading.to_fetched(|| of_last_launch.clone());
             assert_eq!(file.map(|file| file.quotas.runners), runners, "{content:?} {failure:?}");
             assert_eq!(warnings.len(), usize::from(warning.is_some()), "{warnings:?}");
             assert!(warnings.concat().contains(warning.unwrap_or_default()), "{warnings:?}");

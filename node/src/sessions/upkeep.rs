@@ -97,6 +97,9 @@ impl Sessions {
         fn some_ids<'a>(rows: impl Iterator<Item = &'a SessionRecord>) -> Vec<Uuid> {
             rows.take(SESSIONS_PER_ROUND_MAX).map(|row| row.id).collect()
         }
+        fn origin_of(row: &SessionRecord) -> Option<&String> {
+            Some(&row.spec.session.as_ref()?.origin.as_ref()?.scope)
+        }
         let older_than = |age_ms| {
             state
                 .sessions_by_activity()
@@ -110,7 +113,10 @@ impl Sessions {
         let recent = state
             .sessions_active_since(state.now().minus(ARCHIVING_DELAY_MS))
             .chain(state.deleted_sessions());
-        let origins = recent.filter_map(|row| Some(&row.spec.session.as_ref()?.origin.as_ref()?.scope));
+        let (sharing, others): (Vec<_>, Vec<_>) =
+            recent.partition(|row| self.config.auto_setup && row.may_share_upload(state));
+        let shared = BTreeSet::from_iter(sharing.into_iter().filter_map(origin_of));
+        let origins = others.into_iter().filter_map(origin_of).filter(|scope| !shared.contains(scope));
         Survey {
             active: state.sessions_active_since(active_since).map(|row| row.id).collect(),
             expired: some_ids(expired),

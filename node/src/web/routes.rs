@@ -36,6 +36,8 @@ pub(super) const ROUTES: &[Route] = &[
     ("DELETE", "projects/{project}", "RemoveProject", &[]),
     ("PUT", "projects/{project}/quota", "SetQuota", &[]),
     ("POST", "projects/{project}/tasks", "StartTask", &[]),
+    ("GET", "projects/{project}/setup", "GetSetup", &[]),
+    ("POST", "projects/{project}/setup", "StartSetup", &[]),
     ("GET", "runners", "ListRunners", &[]),
     ("POST", "runners", "LaunchRunners", &[]),
     ("GET", "runners/{runner}", "GetRunner", &[]),

@@ -75,7 +75,9 @@ async function markdown(page) {
 
 async function toolsAndWaitingMessages(page) {
   const write = JSON.stringify({ file_path: "new.js", content: `let a = 1;\n// ${MARKUP}\n` });
-  await say(page, `tool: Write ${write} ;; run: seq 1 500; false ;; run: until rm go; do sleep 0.2; done 2>/dev/null`);
+  const script = `tool: Write ${write} ;; run: seq 1 500; false ;; run: until rm go; do sleep 0.2; done 2>/dev/null`;
+  // A message that waits from the beginning of a turn keeps later ones from joining that turn.
+  await cli(`send ${name}`, `${script}\nNever mind\n`);
   await showsLines(page, "added", ["let a = 1;", `// ${MARKUP}`], ".conversation");
   const failed = page.locator(".call", { hasText: "seq 1 500" });
   await failed.getByText("failed").waitFor();
@@ -88,7 +90,7 @@ async function toolsAndWaitingMessages(page) {
   await page.getByRole("alert").getByText("in the middle of a turn").waitFor();
   await press(page, "Cancel");
 
-  await say(page, "Never mind");
+  await page.getByLabel("Message", { exact: true }).focus();
   await page.keyboard.type("Two");
   await page.keyboard.press("Shift+Enter");
   await page.keyboard.type("lines");

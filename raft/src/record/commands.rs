@@ -55,6 +55,7 @@ commands! {
     AskAboutTask { runner, concern, text }
     WithdrawConcern { question }
     RecoverTask { runner }
+    AdvanceSetup { project, wanted_by, launch, refusal }
     OpenQuestion { host, session, epoch, id, asked, subject }
     AnswerQuestion { id, choice, text, through }
     SettleQuestion { host, id, outcome, choice, text }

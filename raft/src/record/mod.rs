@@ -19,6 +19,7 @@ mod replay;
 #[cfg(test)]
 mod roundtrip;
 mod rows;
+mod setup;
 mod sign_on;
 mod spending;
 mod task;

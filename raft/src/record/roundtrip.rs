@@ -11,6 +11,7 @@ mod pool;
 mod quotas;
 mod runner;
 mod session;
+mod setup;
 mod spending;
 
 use std::collections::BTreeMap;

@@ -73,7 +73,7 @@ message!(model::inbox::PolicyRecord as PolicyRow {
 message!(model::ProjectRecord as ProjectRow {
     name, path, command, max_runners, created_at: created_at_ms, names_given, agent, weight, served_at: served_at_ms,
     max_cpu_milli, max_memory_bytes, time_zone, file, isolation | isolated, sandbox, repository, tells_overlaps, gathers_evidence, reviewer,
-    unsandboxed_tasks,
+    unsandboxed_tasks, setup,
     needs_test_reports, needs_check_port,
     needs_services
 });
@@ -111,7 +111,7 @@ message!(model::SessionRecord as SessionRow {
     task: TaskRecord {
         kind: is_task, result: result, kept_acceptance: kept_acceptance, dismissed_warnings: dismissed_warnings, is_archived: is_archived,
         check_runs: check_runs, earlier_pulls: earlier_pulls, request: request, branch: branch,
-        late_warnings: late_warnings, kept_stop: kept_stop
+        lacks_setup: lacks_setup, late_warnings: late_warnings, kept_stop: kept_stop
     }
 });
 message!(model::session::ResumePoint as Joint { epoch, host, after, at: at_ms });

@@ -13,6 +13,8 @@ pub enum ChatCommand {
     Say(String),
     /// Interrupts the coding agent's work on the current message.
     Cancel,
+    /// Does both. It is encoded as one after the other, so a program that does not know it still gets the message.
+    Interrupt(String),
 }
 
 impl ChatCommand {
@@ -25,15 +27,20 @@ impl ChatCommand {
                     .replace('\x7f', "\\u007f")
             }
             ChatCommand::Cancel => format!("{ENCODED_COMMAND_PREFIX}{CANCEL}\n"),
+            ChatCommand::Interrupt(text) => {
+                format!("{ENCODED_COMMAND_PREFIX}{CANCEL}{}", ChatCommand::Say(text.clone()).encode())
+            }
         }
     }
 
     /// Decodes a line. Returns `None` if the line has no [`ENCODED_COMMAND_PREFIX`], which means that a person typed it.
     /// Text before the prefix is dropped: it is an unfinished line that someone else was writing to the same stdin.
     pub fn decode(line: &str) -> Option<serde_json::Result<ChatCommand>> {
-        let (_, command) = line.rsplit_once(ENCODED_COMMAND_PREFIX)?;
+        let (before, command) = line.rsplit_once(ENCODED_COMMAND_PREFIX)?;
         Some(if command == CANCEL {
             Ok(ChatCommand::Cancel)
+        } else if before.rsplit_once(ENCODED_COMMAND_PREFIX).is_some_and(|(_, first)| first == CANCEL) {
+            serde_json::from_str(command).map(ChatCommand::Interrupt)
         } else {
             serde_json::from_str(command).map(ChatCommand::Say)
         })
@@ -52,6 +59,8 @@ mod tests {
             let after_unfinished_line = format!("ye{}", line.trim_end());
             assert_eq!(ChatCommand::decode(&after_unfinished_line).unwrap().unwrap(), command);
         }
+        let both = ChatCommand::Interrupt("stop\n\x10cancel".into());
+        assert_eq!(ChatCommand::decode(both.encode().trim_end()).unwrap().unwrap(), both);
         assert!(ChatCommand::decode("yes").is_none());
         assert!(ChatCommand::decode("\x10\"unterminated").unwrap().is_err());
     }

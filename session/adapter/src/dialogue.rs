@@ -36,6 +36,12 @@ pub(crate) trait Dialogue {
         Vec::new()
     }
 
+    /// Gives the running turn a message, which the model gets with its next step. [`Effect::Heard`] with `id` follows, unless the turn
+    /// ends without the message. Returns `None` if the coding agent cannot take it now.
+    fn correct(&mut self, _id: &str, _message: &str, _images: &[Image]) -> Option<Vec<Effect>> {
+        None
+    }
+
     /// Asks the coding agent to end the running turn. [`Effect::Ready`] follows as usual.
     fn interrupt(&mut self) -> Vec<Effect> {
         Vec::new()
@@ -79,6 +85,10 @@ pub(crate) enum Effect {
     Ask(Question),
     /// Withdraw the question with this id, because it no longer needs an answer.
     Withdraw(Value),
+    /// The conversation has the message with this id from [`Dialogue::correct`].
+    Heard(String),
+    /// Send the coding agent SIGINT, with which it ends its turn and exits.
+    Signal,
     /// Says why the turn is about to fail.
     Diagnose(crate::failure::Symptom),
     /// The coding agent is ready for the next message. If the last turn failed, this holds the error.
@@ -97,8 +107,8 @@ impl Effect {
         Effect::Show(TranscriptEntry::note(text))
     }
 
-    /// Sends a JSON-RPC request. Two requests with the same method are never pending at once, so the method's name serves as the
-    /// id.
+    /// Sends a JSON-RPC request. The method's name serves as the id, since no caller has to tell two responses to one method
+    /// apart.
     pub(crate) fn rpc_request(method: &str, params: &Value) -> Effect {
         Effect::send(&json!({"jsonrpc": "2.0", "id": method, "method": method, "params": params}))
     }

@@ -3,9 +3,12 @@
 //! The driver says in [`Asking`] when it can take a message, and the host agent answers with [`Handed`]. Lines that a person types
 //! go the other way, so that the journal has them while they wait. Either side can restart and finds the files as they were.
 
+mod corrections;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{BufRead, BufReader, Seek, SeekFrom};
 use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -18,6 +21,12 @@ use crate::{Mode, Result, Start, files, status};
 
 /// Begins everything that Stratavore itself tells the model, except the request to continue.
 pub const NOTICE_MARK: &str = "[Stratavore] ";
+
+/// The feature of a host that delivers messages during a turn, and lets them interrupt.
+pub const CORRECTIONS_FEATURE: &str = "corrections";
+
+/// Ends the id of a message that interrupts, so that a host can know that without taking it.
+pub const INTERRUPT_SUFFIX: &str = "-now";
 
 /// Marks each line of `text` as a quotation within a notice.
 pub fn quoted(text: &str) -> String {
@@ -46,6 +55,12 @@ pub struct Message {
     /// Who has sent it, if the cluster says so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sender: Option<String>,
+    /// It ends the turn during which it arrives.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub interrupts: bool,
+    /// It announces commits, which are merged only while the program does not run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_push: bool,
 }
 
 /// The part of a [`Start`] that concerns messages.
@@ -69,10 +84,20 @@ pub enum Wants {
     #[default]
     Nothing,
     Next,
+    /// A turn or its checks are running, and all messages are wanted at once.
+    Soon,
+    /// A turn is running that takes no message, so they are wanted only once one of them interrupts.
+    Urgent,
     /// The program ends unless a message waits.
     Last,
     /// The program runs without a driver, so it never asks.
     Never,
+}
+
+impl Wants {
+    pub const fn is_within_turn(self) -> bool {
+        matches!(self, Self::Soon | Self::Urgent)
+    }
 }
 
 /// What the driver says.
@@ -86,6 +111,8 @@ pub struct Asking {
     pub current: Vec<String>,
     /// The messages of the last turns that have ended.
     pub done: Vec<String>,
+    /// The messages that the driver has been handed, and that belong to no turn yet.
+    pub held: Vec<String>,
 }
 
 /// The host agent's answer to the request with this ticket. It is empty only for [`Wants::Last`].
@@ -93,6 +120,9 @@ pub struct Asking {
 pub struct Handed {
     pub ticket: u32,
     pub messages: Vec<Message>,
+    /// Other messages were waiting behind these.
+    #[serde(default)]
+    pub has_more: bool,
 }
 
 /// What the host agent finds in the files.
@@ -138,6 +168,13 @@ pub struct Queue {
     waiting: VecDeque<Message>,
     /// The ids that have been handed over. A restarted host agent might hand a message over again.
     seen: BTreeSet<String>,
+    /// The ids that were handed over during this turn, and those that the program keeps for the model's next step.
+    early: BTreeSet<String>,
+    passed: BTreeSet<String>,
+    /// Messages were waiting when this turn began. They are no corrections of it, and none overtakes them.
+    is_behind: bool,
+    /// The last turn was ended by a message, which must not wait for the turns of those before it.
+    was_interrupted: bool,
     start: MailStart,
     /// The host agent has answered the last call, and nothing waits.
     is_over: bool,
@@ -154,28 +191,38 @@ impl Queue {
         self.waiting.push_back(message);
     }
 
-    pub fn receive(&mut self, Handed { ticket, messages }: Handed) {
-        if ticket == self.asking.ticket && self.asking.wants != Wants::Nothing {
-            self.is_over = messages.is_empty();
-            self.asking.wants = Wants::Nothing;
+    /// An answer to an earlier request is ignored. The cluster gives its messages again for the present one.
+    pub fn receive(&mut self, Handed { ticket, messages, has_more }: Handed) {
+        if ticket != self.asking.ticket || self.asking.wants == Wants::Nothing {
+            return;
         }
-        self.waiting.extend(messages.into_iter().filter(|message| self.seen.insert(message.id.clone())));
+        let wants = std::mem::take(&mut self.asking.wants);
+        self.is_behind |= has_more;
+        self.is_over = messages.is_empty() && wants == Wants::Last;
+        for message in messages.into_iter().filter(|message| self.seen.insert(message.id.clone())) {
+            self.early.extend(wants.is_within_turn().then(|| message.id.clone()));
+            self.waiting.push_back(message);
+        }
+        self.note_held();
     }
 
     /// Takes the text of the next turn. A task joins all that waits up to a slash command, because those are the lines of one prompt.
     pub fn take(&mut self, mode: Mode) -> Option<String> {
-        let joined =
-            self.waiting.iter().take_while(|message| mode == Mode::Task && !is_slash_command(&message.text));
+        let joins = std::mem::take(&mut self.was_interrupted) || mode == Mode::Task;
+        let joined = self.waiting.iter().take_while(|message| joins && !is_slash_command(&message.text));
         let count = joined.count().max(1).min(self.waiting.len());
         let (ids, texts): (Vec<_>, Vec<_>) =
             self.waiting.drain(..count).map(|Message { id, text, .. }| (id, text)).unzip();
         self.start.ids.extend(ids);
+        self.is_behind |= !self.waiting.is_empty();
         (count > 0).then(|| texts.join("\n"))
     }
 
     /// Begins the turn of the text that was taken last, or that the run began with. Returns what the program is sent.
     pub fn begin_turn(&mut self, text: String) -> String {
         (self.asking.wants, self.asking.current) = (Wants::Nothing, std::mem::take(&mut self.start.ids));
+        self.waiting.iter_mut().for_each(|message| message.interrupts = false);
+        self.note_held();
         // A slash command is recognised only at the beginning of a message.
         if self.start.notice.is_empty() || is_slash_command(&text) {
             return text;
@@ -191,7 +238,8 @@ impl Queue {
         (is_due && !forgets && !self.start.notice.is_empty()).then(|| std::mem::take(&mut self.start.notice))
     }
 
-    pub fn end_turn(&mut self) {
+    pub fn end_turn(&mut self, mode: Mode) {
+        self.end_corrections(mode);
         let Asking { current, done, .. } = &mut self.asking;
         if !current.is_empty() {
             done.drain(..done.len().saturating_sub(DONE_MAX));
@@ -201,11 +249,14 @@ impl Queue {
 
     /// Asks for a message. Returns whether the program may end, which it wants to if `is_last` is set.
     pub fn ask(&mut self, is_last: bool) -> bool {
-        let wants = if is_last { Wants::Last } else { Wants::Next };
+        self.want(if is_last { Wants::Last } else { Wants::Next });
+        is_last && (self.is_over || !self.start.is_on)
+    }
+
+    fn want(&mut self, wants: Wants) {
         if self.start.is_on && !self.is_over && self.asking.wants != wants {
             (self.asking.wants, self.asking.ticket) = (wants, self.asking.ticket.wrapping_add(1));
         }
-        is_last && (self.is_over || !self.start.is_on)
     }
 }
 
@@ -218,6 +269,8 @@ pub(crate) struct Mail {
     home: PathBuf,
     wakeup: Option<UnixDatagram>,
     saved: Asking,
+    /// The inode and the time of the last [`Handed`] that was read.
+    read: Option<(u64, i64, i64)>,
     last_call_at: Option<Instant>,
     typed_prefix: String,
     typed_count: u64,
@@ -231,6 +284,7 @@ impl Mail {
             home: start.dir.clone(),
             wakeup: start.mail.is_on.then(|| wakeup::listen(&socket_name(&start.dir))).flatten(),
             saved: Asking::default(),
+            read: None,
             last_call_at: None,
             typed_prefix: format!("typed-{}-{}", status::now_ms(), std::process::id()),
             typed_count: 0,
@@ -247,10 +301,10 @@ impl Mail {
     }
 
     /// Queues a line from the input. The error says that only this process has it.
-    pub(crate) fn push_typed(&mut self, text: String) -> Result<()> {
+    pub(crate) fn push_typed(&mut self, text: String, interrupts: bool) -> Result<()> {
         self.typed_count += 1;
-        let message =
-            Message { id: format!("{}-{}", self.typed_prefix, self.typed_count), text, sender: None };
+        let id = format!("{}-{}", self.typed_prefix, self.typed_count);
+        let message = Message { id, text, interrupts, ..Message::default() };
         let path = self.home.join(TYPED_FILE);
         let saved =
             if self.queue.start.is_on { files::append_json_line(&path, &json!(message)) } else { Ok(()) };
@@ -261,9 +315,13 @@ impl Mail {
     pub(crate) fn receive(&mut self) {
         while self.wakeup.as_ref().is_some_and(|socket| socket.recv(&mut [0]).is_ok()) {}
         // The file stays until the next answer, and might be large.
+        let path = self.home.join(HANDED_FILE);
+        let stamp = path.metadata().ok().map(|file| (file.ino(), file.mtime(), file.mtime_nsec()));
         if self.queue.asking.wants != Wants::Nothing
-            && let Some(handed) = read_json(&self.home.join(HANDED_FILE))
+            && stamp != self.read
+            && let Some(handed) = read_json(&path)
         {
+            self.read = stamp;
             self.queue.receive(handed);
         }
     }
@@ -307,6 +365,18 @@ impl Mail {
             }
             std::thread::sleep(LAST_CALL_POLL_INTERVAL);
         }
+    }
+
+    /// While no program runs: waits a moment, and returns whether a message is there.
+    pub(crate) fn await_briefly(&mut self) -> bool {
+        self.receive();
+        if self.queue.has_waiting() {
+            return true;
+        }
+        self.queue.listen(true);
+        self.save();
+        std::thread::park_timeout(LAST_CALL_POLL_INTERVAL);
+        false
     }
 
     /// Says that this run will take no messages.

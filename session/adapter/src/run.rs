@@ -265,7 +265,7 @@ fn run_to_end(mut start: Start, user_input: &mut UserInput) -> Result<u8> {
         start.message = if user_input.retries.await_attempt() {
             Some(user_input.retries.continue_text().into())
         } else if takes_one_message && code == 0 {
-            user_input.mail.queue.end_turn();
+            user_input.mail.queue.end_turn(start.mode);
             user_input.mail.await_last_message(start.mode)
         } else {
             None

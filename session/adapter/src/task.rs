@@ -1,5 +1,7 @@
 //! A task whose caller has work to do after the program, and may start it again for another turn of the same conversation.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use crate::drive::UserInput;
 use crate::run::{inspect_host, run_program};
 use crate::{Kind, Mode, Result, Start, status};
@@ -50,6 +52,32 @@ impl Task {
         (self.start.own_id, self.start.new_conversation) = (status::load(&self.start.dir).own_id, false);
         self.has_run = true;
         Ok(code)
+    }
+
+    /// Runs `work`, and sets `has_message` as soon as a message waits. [`Self::last_call`] then returns it.
+    pub fn listen_during<T>(&mut self, has_message: &AtomicBool, work: impl FnOnce() -> T) -> T {
+        if !self.start.mail.is_on || !self.takes_messages() {
+            return work();
+        }
+        let Self { start, user_input, .. } = self;
+        has_message.store(user_input.mail.queue.has_waiting(), Ordering::Relaxed);
+        let (working, ended) = std::sync::mpsc::channel::<()>();
+        let listen = move || {
+            while ended.try_recv() != Err(std::sync::mpsc::TryRecvError::Disconnected) {
+                user_input.read_typed(start);
+                if user_input.mail.await_briefly() {
+                    return has_message.store(true, Ordering::Relaxed);
+                }
+            }
+        };
+        std::thread::scope(|scope| {
+            // Without the thread, a message waits for the end of `work`.
+            let listener = std::thread::Builder::new().spawn_scoped(scope, listen);
+            let outcome = work();
+            drop(working);
+            listener.iter().for_each(|listener| listener.thread().unpark());
+            outcome
+        })
     }
 
     /// Returns the messages that have arrived meanwhile. If there are none, the mailbox is closed.

@@ -42,7 +42,11 @@ fn with_git<T>(tree: &Path, work: impl FnOnce(&dyn Fn(&str) -> Git) -> Result<T>
 /// A hash of the setup command and of the files that it depends on: the inputs, the carried files, the files that the command
 /// names, and the commits of submodules.
 pub fn inputs_hash(tree: &Path) -> Result<String> {
-    let settings = Settings::read(tree)?;
+    inputs_hash_with(tree, Settings::read(tree)?)
+}
+
+/// Likewise, for `settings` that are not in the tree.
+pub fn inputs_hash_with(tree: &Path, settings: Settings) -> Result<String> {
     let setup = settings.setup.unwrap_or_default();
     let (listed, index) = with_git(tree, |git| {
         let list = |arguments, patterns: &[String]| match patterns {

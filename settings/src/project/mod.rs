@@ -72,6 +72,15 @@ pub struct ProjectFile {
     pub warnings: Vec<String>,
 }
 
+/// Whether the directory `tree` is known to have no project file, or an empty one.
+#[must_use]
+pub fn is_missing(tree: &Path) -> bool {
+    match tree.join(NAME).symlink_metadata() {
+        Ok(found) => found.len() == 0,
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    }
+}
+
 impl ProjectFile {
     /// Reads the file in the directory `tree`. Returns the defaults if there is none.
     ///

@@ -15,6 +15,9 @@ pub struct Sources {
     pub gates: Vec<SourceJob>,
     /// The versions that were copied, and not referred to.
     pub versions: Vec<SourceVersion>,
+    /// The commands with which CI installs what those gates need.
+    #[schemars(extend("examples" = [["npm ci"]]))]
+    pub installs: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -55,9 +58,10 @@ impl Sources {
             let invalid =
                 |error: serde_json::Error| format!("{} is invalid: {:.100}", leaf.path, error.to_string());
             match key {
-                None | Some("gates" | "versions") if leaf.typed.is_null() => {}
+                None | Some("gates" | "versions" | "installs") if leaf.typed.is_null() => {}
                 Some("gates") => sources.gates = Vec::deserialize(&leaf.typed).map_err(invalid)?,
                 Some("versions") => sources.versions = Vec::deserialize(&leaf.typed).map_err(invalid)?,
+                Some("installs") => sources.installs = Vec::deserialize(&leaf.typed).map_err(invalid)?,
                 _ => return Err(format!("sources is a section with the lists {}", keys_of::<Self>())),
             }
             Ok(())

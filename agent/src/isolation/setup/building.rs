@@ -55,7 +55,7 @@ impl SandboxContext {
             |usage: &Usage| usage.secret_in.is_none() && usage.bytes <= self.sandbox.environment_bounds.bytes;
         let Some(usage) = read_left_file(files, DOWNLOADS_FILE).filter(fits) else { return Ok(()) };
         force_remove_dir(&store_dir(files))?;
-        let refusal = Some("its setup failed; only its downloads remain for the next `init`".into());
+        let refusal = Some("its setup failed; only its downloads remain for the next proof".into());
         let kept =
             About { key: String::new(), refusal, files: usage.files, bytes: usage.bytes, ..about.clone() };
         self.cache().keep(&kept, &self.pin_file())

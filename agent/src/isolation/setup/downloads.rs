@@ -1,5 +1,5 @@
 //! Lets a build start with the packages that an earlier build with the same key has downloaded (rule X7). A proof of
-//! `init` also gets those of the last proof, whatever its setup was.
+//! a setup task also gets those of the last proof, whatever its setup was.
 
 use std::fs;
 use std::io;

@@ -77,10 +77,10 @@ pub(crate) struct Recipe {
     /// Only the task of a coding agent retries its setup.
     #[serde(default)]
     pub(crate) retry: stratavore_adapter::retry::RetryPolicy,
-    /// The session is a proof of `init`, so no model has worked in its tree.
+    /// It belongs to a setup task, whose environments are built from files in which no model has worked.
     pub(crate) is_proof: bool,
     pub(crate) outdated_build: OutdatedBuild,
-    /// For a repair, the settings of the file that it begins with.
+    /// For the session of a setup task whose draft cannot be installed, the settings of that draft.
     pub(crate) repaired: Option<Box<Settings>>,
     /// Set if it only installs one tool or server.
     pub(crate) installation: Option<installations::Installation>,
@@ -100,14 +100,9 @@ impl Recipe {
         self.settings.timeout.unwrap_or(DEFAULT_TIMEOUT)
     }
 
-    /// The session repairs its `.stratavore.yaml` for `init`.
-    pub(crate) fn is_repair(&self) -> bool {
-        self.variables.iter().any(|name| name == stratavore_proto::REPAIR_VARIABLE)
-    }
-
     /// Whether the session may need the host's installers of languages and servers.
     pub(crate) fn may_install(&self) -> bool {
-        !self.settings.tools.is_empty() || !self.settings.servers.is_empty() || self.is_repair()
+        !self.settings.tools.is_empty() || !self.settings.servers.is_empty() || self.is_proof
     }
 
     /// The shell command that makes the services' images part of an environment. A failure is left to their start, which names it.

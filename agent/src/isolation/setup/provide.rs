@@ -155,7 +155,8 @@ impl Warden<'_> {
     ) -> io::Result<Provided> {
         let mut provided = self.attach_environment(file, log)?;
         let SandboxContext { recipe, runner_dir, .. } = self.context;
-        if runner_dir.is_some() && (recipe.is_repair() || (recipe.is_due && provided.mount.is_none())) {
+        if runner_dir.is_some() && (recipe.repaired.is_some() || (recipe.is_due && provided.mount.is_none()))
+        {
             provided.installations = self.find_installations(file);
         }
         Ok(provided)
@@ -397,8 +398,9 @@ impl Warden<'_> {
         let note = self.context.run.0.join(super::BUILD_DIR_FILE);
         let built = cache.begin().and_then(|(id, _lock)| {
             fs::write(&note, serde_json::to_vec(&cache.dir_of(&id))?)?;
-            let shares_downloads = self.context.run.0 == self.context.sessions_run.0;
-            let proof_key = (shares_downloads && self.context.recipe.is_proof).then(|| self.proof_key(file));
+            let is_proof = self.context.recipe.is_proof;
+            let shares_downloads = is_proof || self.context.run.0 == self.context.sessions_run.0;
+            let proof_key = is_proof.then(|| self.proof_key(file));
             let about = About { id, key, shares_downloads, proof_key, is_installation, ..About::default() };
             let built = self.build(about, file, installations)?;
             built.iter().try_for_each(|about| cache.keep(about, &pin)).map(|()| built)

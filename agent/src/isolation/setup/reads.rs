@@ -19,6 +19,7 @@ use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
 use stratavore_checkpoint::{LAYER_MARKER, Sources, file_hash};
 use stratavore_journal::names;
+use stratavore_settings::project::NAME;
 
 use super::ENVIRONMENT;
 use super::builder::{Contents, RESULT_FILE};
@@ -154,7 +155,7 @@ fn fingerprint(path: &Path) -> Option<String> {
     }
     // An interrupted start can have left mount points.
     let entries = path.read_dir().ok()?.flatten().filter(|entry| !entry.path().join(LAYER_MARKER).exists());
-    let sorted = BTreeSet::from_iter(entries.map(|entry| entry.file_name()));
+    let sorted = BTreeSet::from_iter(entries.map(|entry| entry.file_name()).filter(|name| name != NAME));
     Some(names::with_content_hash("directory ", Vec::from_iter(sorted).join(OsStr::new("/")).as_bytes()))
 }
 
@@ -186,7 +187,8 @@ pub(crate) fn differences(tree: &Path, read: &Fingerprints) -> Vec<String> {
             false => path.display().to_string(),
         })
     };
-    read.iter().filter_map(describe).collect()
+    // The key has what counts of the project file, and a tree that uses the stored one lacks it.
+    read.iter().filter(|(name, _)| *name != NAME).filter_map(describe).collect()
 }
 
 #[cfg(test)]

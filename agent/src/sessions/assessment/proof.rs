@@ -103,7 +103,8 @@ impl Executor<'_> {
             let runs_checks =
                 extent == Extent::ChecksAndPreview && !first.has_tried(&plan.work.terms.checks, &checks);
             // This also reads the files that name versions.
-            let workspace = self.owner.settings(tree.into(), None).map_err(|error| error.to_string())?;
+            let workspace =
+                self.owner.settings(tree.into(), None, None).map_err(|error| error.to_string())?;
             plan.recipe.settings = first.for_proof(workspace);
             plan.work.checks.clear();
             plan.work.terms.checks = if runs_checks { checks } else { CheckSettings::default() };

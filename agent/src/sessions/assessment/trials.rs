@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -102,7 +102,9 @@ fn serve<'scope>(
         let Some(order) = take_order(&dir).filter(|order| !dir.join(&order.result_file).exists()) else {
             continue;
         };
-        let executor = Executor { plan, sandboxes, owner: SessionFiles::of(&sandboxes.session).owner() };
+        let withdrawal = withdrawal_of(&dir.join(&order.result_file));
+        let executor =
+            Executor { plan, sandboxes, withdrawal, owner: SessionFiles::of(&sandboxes.session).owner() };
         let result = match order.job {
             Job::Base(tree, source) => {
                 let kept = executor.base_result(&tree, &plan.work.scopes(&Default::default()));
@@ -128,6 +130,11 @@ fn serve<'scope>(
     }
 }
 
+/// The host agent creates this file when nobody waits for the result any more.
+pub(super) fn withdrawal_of(result_file: &Path) -> PathBuf {
+    result_file.with_added_extension("withdrawn")
+}
+
 /// The next order may arrive at any moment, and must not be removed with this one.
 fn take_order(dir: &Path) -> Option<Order> {
     let taken = dir.join("taken.json");
@@ -141,6 +148,8 @@ pub(super) struct Executor<'a> {
     pub(super) sandboxes: &'a FreshSandboxes,
     /// Of the session's files.
     pub(super) owner: Owner,
+    /// See [`withdrawal_of`].
+    withdrawal: PathBuf,
 }
 
 /// Fits the plan of a fresh sandbox to its tree, which is at the given path.
@@ -222,6 +231,7 @@ impl Executor<'_> {
         };
         while let mut due = trials.due()
             && !due.is_empty()
+            && !self.withdrawal.exists()
         {
             if due.contains(&base) && trials.attempts(Variant::Base).is_empty() {
                 if let Some(attempts) =
@@ -258,6 +268,11 @@ impl Executor<'_> {
                     );
                 }
             });
+        }
+        // A trial that was stopped says nothing about the base.
+        if self.withdrawal.exists() {
+            let evidence = Evidence::unknown("a message has made it obsolete");
+            return Gathered { evidence, objections: Vec::new(), fresh: FreshRun::default() };
         }
         match trials.lasting_base() {
             Some(attempts) => drop(kept.keep(attempts)),
@@ -302,7 +317,7 @@ impl Executor<'_> {
     /// The task's checks get the `workspace` of their own tree, as far as [`FirstWorkspace::for_checks`] allows.
     fn run_checks(&self, source: TreeSource, order: RunOrder) -> Attempt {
         self.run_checks_as(source, order, &|tree, plan| {
-            if let Ok(of_tree) = self.owner.settings(tree.into(), None) {
+            if let Ok(of_tree) = self.owner.settings(tree.into(), None, None) {
                 plan.recipe.settings = self.first_workspace().for_checks(of_tree);
             }
             Ok(())
@@ -334,6 +349,7 @@ impl Executor<'_> {
         say(&format!("evidence: testing {tree} in a fresh sandbox{part}"));
         let attempt = self.run_checks(source, order);
         let outcome = match attempt.as_ref().map(|trial| trial.failures().next()) {
+            _ if self.withdrawal.exists() => "is not tested further".into(),
             Ok(None) => "passes".into(),
             Ok(Some(_)) => "fails".into(),
             Err(why) => format!("could not be tested: {why}"),
@@ -389,11 +405,18 @@ impl Executor<'_> {
             ..self.plan.clone()
         };
         let attempt = || -> Result<T, Error> {
+            if self.withdrawal.exists() {
+                return Err(Error::Failed("a message has made it obsolete".into()));
+            }
             let shared =
                 SharedHistory { packs: PackDir(session.history.clone()), seen_at: Some(HISTORY.into()) };
             spare_trees::claim_from(&used_trees, &spare);
             let destination = spares.destination(&staging, &spare, time)?;
             self.owner.write_trial_tree(session.files.join("vault"), source, destination, shared)?;
+            let stored = self.plan.work.terms.stored_files();
+            if !stored.is_empty() {
+                self.owner.place_stored(staging.clone(), stored)?;
+            }
             adapt(&staging, &mut plan).map_err(Error::Failed)?;
             plan.recipe =
                 Recipe { outdated_build, ..self.recipe_for(&staging, plan.recipe.settings.clone()) };
@@ -404,7 +427,7 @@ impl Executor<'_> {
             }
             let inside = |steps, log| plan.for_inside(steps, log);
             self.sandboxes
-                .run(&context, &SessionFiles::of(&context), &inside, timeout)
+                .run(&context, &SessionFiles::of(&context), &inside, timeout, &|| self.withdrawal.exists())
                 .map_err(|error| Error::Failed(error.to_string()))
         };
         let result = attempt();
@@ -422,7 +445,23 @@ impl Executor<'_> {
         result.map_err(|error| error.to_string())
     }
 
-    fn recipe_for(&self, tree: &Path, settings: Settings) -> Recipe {
+    /// Lets `work` look at a tree, in which no program runs.
+    pub(super) fn with_tree<T>(
+        &self,
+        source: TreeSource,
+        work: impl FnOnce(&Path) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let session = &self.sandboxes.session;
+        let tree = session.files.join(format!("{STAGING_PREFIX}{}", uuid::Uuid::new_v4().simple()));
+        let shared = SharedHistory { packs: PackDir(session.history.clone()), seen_at: Some(HISTORY.into()) };
+        let written =
+            self.owner.write_trial_tree(session.files.join("vault"), source, (&tree).into(), shared);
+        let result = written.and_then(|()| work(&tree));
+        force_remove_dir(&tree).ok();
+        result
+    }
+
+    pub(super) fn recipe_for(&self, tree: &Path, settings: Settings) -> Recipe {
         let mut recipe = Recipe {
             settings,
             is_due: true,
@@ -433,7 +472,7 @@ impl Executor<'_> {
             // Without the hash, the environment fits no other tree.
             recipe.inputs = self
                 .owner
-                .inputs_hash(tree.into())
+                .inputs_hash(tree.into(), None)
                 .unwrap_or_else(|_| uuid::Uuid::new_v4().simple().to_string());
         }
         recipe
@@ -441,7 +480,9 @@ impl Executor<'_> {
 
     /// The session's own environment may serve everybody, but none from files that a model has written (rule X7).
     fn environment_holder(&self) -> String {
-        if self.plan.start.is_guarded {
+        if self.plan.recipe.is_proof {
+            self.plan.recipe.person.clone()
+        } else if self.plan.start.is_guarded {
             format!("session/{}", self.sandboxes.session.session)
         } else {
             self.plan.person.clone()

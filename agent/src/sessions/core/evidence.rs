@@ -51,6 +51,9 @@ pub struct Trial {
     /// Only the proof of an edited file tries the preview.
     #[serde(default)]
     pub preview_failure: Option<PreviewFailure>,
+    /// Only for a setup task.
+    #[serde(default)]
+    pub proof: super::project_setup::proof::Facts,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

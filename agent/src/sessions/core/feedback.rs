@@ -11,7 +11,7 @@ const NAMED: &str =
 const OLD: &str = "Also fails without your changes (leave it alone, unless your task is to make it pass)";
 
 /// Takes about `bytes_max`. Returns `None` if there is nothing that the model could do.
-pub(super) fn quote(found: &Finding, bytes_max: usize) -> Option<String> {
+pub(in crate::sessions) fn quote(found: &Finding, bytes_max: usize) -> Option<String> {
     let output = found.output.as_deref()?.trim_end();
     let tests =
         found.judgement.as_ref().map(|all| describe_tests(all, bytes_max * 3 / 4)).unwrap_or_default();

@@ -5,11 +5,12 @@ use stratavore_adapter::{Kind, Reader, TranscriptEntry};
 use stratavore_checkpoint::{Checkpoint, TestChanges};
 use stratavore_journal::assessment::{Assessment, Opinion};
 use stratavore_journal::change::Event;
+use stratavore_journal::setup::SetupProgress;
 use stratavore_journal::{
     CheckpointReason, CheckpointRecord, Ending, Handover, MessageRecord, MessageSource, Pinned, Record, Stop,
     Strays, Terms, Totals, Verdict,
 };
-use stratavore_proto::v1::{SessionSummary, TaskReport};
+use stratavore_proto::v1::{SessionSummary, SetupOrigin, TaskReport};
 
 use super::chain::Chain;
 use super::interruption::{Interruption, InterruptionLog};
@@ -58,6 +59,8 @@ pub struct History {
     /// Set from the session's first run in a sandbox on.
     pub pinned: Option<Pinned>,
     pub terms: Option<Terms>,
+    /// Only of a setup task.
+    pub setup: Option<SetupProgress>,
     pub handover: Option<Handover>,
     /// The newest checkpoint has the files of only one of several predecessors.
     pub is_merge_due: bool,
@@ -168,6 +171,7 @@ impl History {
             messages: Messages::default(),
             pinned: None,
             terms: None,
+            setup: None,
             handover: None,
             is_merge_due: false,
             verdict: Verdict::default(),
@@ -249,6 +253,7 @@ impl History {
                 self.verdict = *verdict;
                 self.has_test_list = false;
             }
+            Record::Setup(progress) => self.setup = Some(*progress),
             Record::Discarded(edits) => self.discarded = edits,
             Record::Tests(_) => self.has_test_list = true,
             Record::Report(report) => {
@@ -422,6 +427,7 @@ impl History {
             checkpoint_at_ms: last.map_or(0, |record| record.at_ms),
             left_out: last.map(|record| record.checkpoint.left_out.clone()).unwrap_or_default(),
             missing: self.messages.missing.clone(),
+            setup_origin: self.terms.as_ref().and_then(setup_origin),
             change: self.change_summary().map(|summary| summary.into_proto().into()),
             ..SessionSummary::default()
         };
@@ -447,4 +453,17 @@ impl History {
             recent_count: self.messages.recent_count,
         }
     }
+}
+
+fn setup_origin(terms: &Terms) -> Option<Box<SetupOrigin>> {
+    const OUTDATED_MAX: usize = 10;
+    let source = terms.source.clone()?;
+    Some(Box::new(SetupOrigin {
+        kind: source.origin.as_str().into(),
+        sources: source.digest,
+        outdated: terms.outdated.iter().take(OUTDATED_MAX).cloned().collect(),
+        branch: source.branch,
+        commit: source.commit,
+        has_uncommitted_sources: source.has_uncommitted_sources,
+    }))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use stratavore_adapter::mail::{Asking, Wants};
+use stratavore_adapter::mail::{Asking, Message, Wants};
 use stratavore_proto::v1::MailCall;
 use stratavore_proto::v1::mail_call::Take;
 
@@ -18,6 +18,15 @@ pub struct Collected {
     pub was_given: bool,
     /// The driver has its answer.
     pub was_handed: bool,
+    /// One of the messages that were [`left_waiting`] interrupts.
+    pub has_interrupt: bool,
+}
+
+/// The ids of the messages that the answer to `call` has left for later.
+#[must_use]
+pub fn left_waiting(call: &MailCall, given: &[Message], mut waiting: Vec<String>) -> Vec<String> {
+    waiting.retain(|id| !call.handled.contains(id) && given.iter().all(|message| message.id != *id));
+    waiting
 }
 
 #[derive(Debug, Clone, Default)]
@@ -27,6 +36,8 @@ pub(super) struct MessageFetcher {
     served: u32,
     /// The cluster has said that nothing waits, and has not announced a message since.
     pub(super) is_empty: bool,
+    /// As in [`Collected`], for the last call.
+    has_interrupt: bool,
     /// The program was told that it may end.
     pub(super) is_closed: bool,
     /// Delivered messages that the cluster still holds, each with the journal's length once it showed the delivery.
@@ -69,7 +80,30 @@ impl MessageFetcher {
 
     /// Whether the driver waits for a message.
     pub(super) fn is_asked(&self) -> bool {
-        matches!(self.asking.wants, Wants::Next | Wants::Last) && self.asking.ticket != self.served
+        matches!(self.asking.wants, Wants::Next | Wants::Soon | Wants::Urgent | Wants::Last)
+            && self.asking.ticket != self.served
+    }
+
+    /// Whether a message would go to a turn that is running, or would stop the checks.
+    pub(super) fn is_for_corrections(&self) -> bool {
+        self.asking.wants.is_within_turn()
+    }
+
+    /// The recorded messages that belong to no turn, as far as a driver has said.
+    pub(super) fn unread(&self, journal: &JournalFacts) -> Vec<String> {
+        let Asking { ticket, current, done, .. } = &self.asking;
+        let is_unread = |id: &&String| *ticket > 0 && !current.contains(id) && !done.contains(id);
+        journal.pending.iter().filter(is_unread).cloned().collect()
+    }
+
+    /// Like [`Self::call`], for a turn that can only be interrupted. It takes nothing until it has seen a message that does so.
+    pub(super) fn call_for_interrupt(&mut self, uploaded: u64) -> Option<(MailCall, u32)> {
+        self.is_empty &= !self.has_interrupt;
+        self.call(Take::All, uploaded, false)?;
+        if let Some((call, _)) = self.calling.as_mut().filter(|_| !self.has_interrupt) {
+            call.set_take(Take::Nothing);
+        }
+        self.calling.clone()
     }
 
     /// The next call, if there is a reason for one. `take` is what the driver would get, and `uploaded` what the store has.
@@ -85,7 +119,10 @@ impl MessageFetcher {
         if take == Take::Nothing && delivered.is_empty() && !releases {
             return None;
         }
-        let handled = ids(false).chain(self.overdue.keys().cloned()).collect();
+        let mut handled = Vec::from_iter(ids(false).chain(self.overdue.keys().cloned()));
+        if take != Take::Nothing && self.is_for_corrections() {
+            handled.extend(self.asking.current.iter().chain(&self.asking.held).cloned());
+        }
         let call = MailCall {
             delivered,
             handled,
@@ -103,7 +140,8 @@ impl MessageFetcher {
     pub(super) fn finish_call(&mut self, outcome: Option<Collected>) {
         let Some((call, ticket)) = self.calling.take() else { return };
         self.is_empty &= outcome.is_some_and(|outcome| !outcome.was_given);
-        let Some(Collected { was_given, was_handed }) = outcome else { return };
+        let Some(Collected { was_given, was_handed, has_interrupt }) = outcome else { return };
+        self.has_interrupt = has_interrupt;
         self.unconfirmed.retain(|(id, _)| !call.delivered.contains(id));
         if was_handed {
             (self.served, self.is_closed) = (ticket, !was_given);

@@ -141,7 +141,7 @@ impl Messages {
             .iter()
             .filter(|message| !pending.contains(&message.id) && !self.is_delivered(&message.id));
         new.cloned()
-            .map(|Message { id, text, sender }| {
+            .map(|Message { id, text, sender, .. }| {
                 Record::Message(MessageRecord { id, text, source, about: String::new(), sender })
             })
             .collect()

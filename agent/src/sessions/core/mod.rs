@@ -10,6 +10,7 @@
 //! - `request` finds what people have asked for among the messages to the model.
 //! - `gaps` finds the test files and the lines of a change that its checks have not executed.
 //! - [`evidence`] decides which trees are tried in fresh sandboxes, and what that shows. [`opinion`] has the words of a second opinion.
+//! - [`project_setup`] decides the steps of a setup task.
 //! - [`own_edit`] decides how a task's edit of `.stratavore.yaml` is proved.
 
 pub mod briefing;
@@ -18,7 +19,7 @@ mod change;
 pub mod check_runs;
 mod events;
 pub mod evidence;
-mod feedback;
+pub(super) mod feedback;
 #[cfg(test)]
 mod file_tests;
 mod fresh;
@@ -32,6 +33,7 @@ pub mod opening;
 pub mod opinion;
 pub mod own_edit;
 mod progress;
+pub mod project_setup;
 mod repetition;
 pub(super) mod request;
 mod run;
@@ -52,7 +54,7 @@ mod warning_tests;
 pub use change::ChangeLog;
 pub use events::{Action, Event, Job, Look, Process, Settings};
 pub use history::{Entry, History, JournalFacts, PreviousRun};
-pub use message_fetcher::Collected;
+pub use message_fetcher::{Collected, left_waiting};
 pub use messages::Messages;
 pub use run::{NOT_STARTED, Run};
 pub use step_gate::GateLook;

@@ -103,7 +103,7 @@ impl Circumstances {
             .launch_message
             .clone()
             .filter(|_| !was_sent_unrecorded && !history.messages.is_delivered(&self.runner))?;
-        Some(Message { id: self.runner.clone(), text, sender: None })
+        Some(Message { id: self.runner.clone(), text, ..Message::default() })
     }
 
     /// The exit code, if the program has ended by itself and the cluster starts it again only because it never heard of that.
@@ -434,6 +434,8 @@ impl Circumstances {
             let pending = history.messages.pending().filter(|record| sources.contains(&record.source));
             pending
                 .map(|record| Message {
+                    interrupts: false,
+                    is_push: false,
                     id: record.id.clone(),
                     text: record.text.clone(),
                     sender: record.sender.clone(),

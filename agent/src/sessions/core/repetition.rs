@@ -28,7 +28,9 @@ pub(super) fn records(found: &Circumstances, history: &History, coming: &[&Strin
         return Vec::new();
     }
     let messages = &history.messages;
-    let sent = messages.unrecorded.iter().filter(|record| coming.contains(&&record.id));
+    let was_unread = |id| run.stop.as_ref().is_some_and(|stop| stop.unread.contains(id));
+    let sent =
+        messages.unrecorded.iter().filter(|record| coming.contains(&&record.id) && !was_unread(&record.id));
     // The journal does not say whether a typed line was still waiting for its turn.
     let typed = messages.pending().filter(|record| record.source == MessageSource::Typed);
     let texts =

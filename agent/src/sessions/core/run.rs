@@ -27,6 +27,7 @@ const LOOK_INTERVAL_MS: u64 = 200;
 /// Each report costs an entry in the Raft log. So while the program works, token counts, its last sentence and
 /// the checkpoints within its turn wait this long. Whoever needs the newest files reads the journal.
 const PROGRESS_INTERVAL_MS: u64 = 15_000;
+const PEEK_INTERVAL_MS: u64 = 1000;
 const RETRY_DELAY_MS: u64 = 5000;
 /// The next host goes on after two minutes without a word from this one, so a longer upload is reported as a problem.
 const SLOW_CLOSE_MS: u64 = 60_000;
@@ -91,6 +92,7 @@ pub struct Run {
     parks: Option<bool>,
     ended_at_ms: u64,
     disk_problem: String,
+    has_had_disk_problem: bool,
     upload_problem: String,
     files_problem: String,
 }
@@ -124,6 +126,7 @@ impl Run {
     pub fn is_held_between_turns(&self, now_ms: u64) -> bool {
         self.is_held()
             && self.fetcher.is_asked()
+            && !self.fetcher.is_for_corrections()
             && !self.is_under_way(Job::Mail)
             && !self.is_saving_turn(now_ms)
     }
@@ -136,14 +139,15 @@ impl Run {
     /// Whether the edits of a turn that began now could get into the checkpoint of the last one.
     fn is_saving_turn(&self, now_ms: u64) -> bool {
         let asking = &self.fetcher.asking;
-        let turns = self.journal.summary.turns;
+        let (turns, is_correction) = (self.journal.summary.turns, self.fetcher.is_for_corrections());
+        if is_correction && self.journal.in_turn {
+            return false;
+        }
         let is_untaken = turns > self.attempted.1 || self.is_under_way(Job::Checkpoint);
         let wait_ms = if turns > self.journal.checkpointed_turn && is_untaken {
             if asking.wants == Wants::Last { LAST_CHECKPOINT_WAIT_MS } else { TURN_CHECKPOINT_WAIT_MS }
-        } else if asking
-            .done
-            .last()
-            .is_some_and(|id| self.journal.in_turn || self.journal.pending.contains(id))
+        } else if !is_correction
+            && asking.done.last().is_some_and(|id| self.journal.in_turn || self.journal.pending.contains(id))
         {
             TURN_END_WAIT_MS
         } else {
@@ -201,7 +205,8 @@ impl Run {
                 now_ms,
             );
             if asking.ticket != self.fetcher.asking.ticket {
-                self.asked_at_ms = now_ms;
+                // The driver may have given back messages that the cluster counts as taken, and so does not announce.
+                (self.asked_at_ms, self.fetcher.is_empty) = (now_ms, false);
             }
             self.fetcher.asking = asking;
             // The transcripts are complete.
@@ -227,6 +232,8 @@ impl Run {
         let has_failed = outcome.is_err() || (job == Job::Upload && !self.upload_problem.is_empty());
         let pause_ms = match job {
             Job::Look => LOOK_INTERVAL_MS,
+            // The cluster announces a message for as long as nobody has taken it.
+            Job::AwaitMail if self.takes_only_interrupts() => PEEK_INTERVAL_MS,
             // The last steps are tried once.
             _ if has_failed && (self.phase == Phase::Running || job == Job::Write) => RETRY_DELAY_MS,
             _ => 0,
@@ -241,6 +248,7 @@ impl Run {
         }
         if matches!(job, Job::Look | Job::Write) {
             (self.disk_problem, self.has_looked) = (problem_of(outcome), true);
+            self.has_had_disk_problem |= !self.disk_problem.is_empty();
         }
     }
 
@@ -409,7 +417,7 @@ impl Run {
         let may_begin_turn = self.look.process == Process::Running
             && self.parks.is_none()
             && self.disk_problem.is_empty()
-            && !self.is_held()
+            && !(if self.fetcher.is_for_corrections() { self.is_drained() } else { self.is_held() })
             && !self.is_saving_turn(now_ms);
         match job {
             Job::Park => self.parks.take().map(|force| Action::Park { force }),
@@ -434,8 +442,13 @@ impl Run {
             Job::Report => (self.has_looked && self.is_report_due(now_ms)).then_some(Action::Report),
             // The row says that the session works before it says that no message waits.
             Job::Mail if self.is_under_way(Job::Report) => None,
+            Job::Mail if may_begin_turn && self.takes_only_interrupts() => {
+                let (call, ticket) = self.fetcher.call_for_interrupt(self.uploaded)?;
+                Some(Action::Mail { call, ticket })
+            }
             Job::Mail => {
-                let take = if self.settings.mode == Mode::Task { Take::All } else { Take::Next };
+                let takes_all = self.settings.mode == Mode::Task || self.fetcher.is_for_corrections();
+                let take = if takes_all { Take::All } else { Take::Next };
                 let (call, ticket) = self.fetcher.call(
                     if may_begin_turn { take } else { Take::Nothing },
                     self.uploaded,

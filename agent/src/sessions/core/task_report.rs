@@ -41,6 +41,7 @@ pub(super) fn of_history(history: &History) -> TaskReport {
         later_replies: fit(history.answer.later_replies().to_vec(), REPLIES_BYTES_MAX),
         was_blocked: facts.was_blocked(),
         cause: None,
+        setup: history.setup.clone().map(|progress| Box::new(progress.into())),
         problem: facts.error,
         denied: facts.denied.into(),
         left_running: history.verdict.left_running.iter().cloned().chain(facts.timed_out).collect(),

@@ -68,8 +68,11 @@ fn the_message_of_a_resume_is_sent_at_each_start_until_the_transcript_has_it() {
 fn s11_a_message_that_the_program_might_have_begun_comes_again_with_a_warning_unless_it_was_withdrawn() {
     for (waiting, warnings) in [(vec!["m".to_owned()], 1), (vec![], 0)] {
         let mut history = after_one_turn();
-        let (records, _) =
-            history.messages.accept(vec![Message { id: "m".into(), text: "deploy".into(), sender: None }]);
+        let (records, _) = history.messages.accept(vec![Message {
+            id: "m".into(),
+            text: "deploy".into(),
+            ..Message::default()
+        }]);
         records.into_iter().for_each(|record| history.apply(record));
         end(&mut history, false, Ending::default());
         for epoch in [2, 3] {
@@ -112,7 +115,7 @@ fn s11_whatever_is_done_again_is_named_in_the_result_and_to_a_model_unless_the_s
                 say(&mut history, "assistant", "done");
             }
             if let Some((source, text)) = message {
-                let message = Message { id: "m".into(), text: text.into(), sender: None };
+                let message = Message { id: "m".into(), text: text.into(), ..Message::default() };
                 history
                     .messages
                     .records_of(&[message], source)
@@ -231,6 +234,8 @@ fn the_note_about_a_dead_host_does_not_claim_that_the_files_have_all_turns() {
 fn a_transcript_line_delivers_whole_lines_only_and_each_of_them_once() {
     let mut history = after_one_turn();
     let messages = [("a", "ok"), ("b", "ok"), ("c", " two\r\n\nlines ")].map(|(id, text)| Message {
+        interrupts: false,
+        is_push: false,
         id: id.into(),
         text: text.into(),
         sender: None,

@@ -28,6 +28,26 @@ pub(in crate::sessions) fn commit_first_files(
 }
 
 impl SessionRun {
+    /// The files on which a setup task makes its proofs.
+    pub(super) async fn provide_first_checkpoint(self: &Arc<Self>) -> Result<Checkpoint, Error> {
+        if self.plan.sandbox.is_none() || !self.plan.work.owns_tree {
+            return Err(Error::Failed(
+                "a setup needs a sandbox with its own copy of the files; next: stratavore doctor".into(),
+            ));
+        }
+        let read = self.with_journal(|_, journal| {
+            Ok((journal.first_checkpoint.clone(), journal.previous_run.is_some()))
+        });
+        let (first, has_run_before) = read.await?;
+        let first = first.ok_or_else(|| {
+            Error::Failed("the files are not stored, so no draft can be proved on them".into())
+        })?;
+        if has_run_before {
+            Box::pin(self.import_checkpoint(first.clone())).await?;
+        }
+        Ok(first)
+    }
+
     /// Call it once the tree has a checkpoint. Returns [`crate::sessions::work::Work::first_files`].
     pub(super) async fn provide_first_files(self: &Arc<Self>) -> Result<Option<String>, Error> {
         let plan = &self.plan;

@@ -9,7 +9,7 @@ use stratavore_settings::project::used_registries::{self, CONDA};
 
 use super::Preparation;
 use crate::sessions::journal::Journal;
-use crate::sessions::{Error, egress, run_blocking, sandboxes};
+use crate::sessions::{Error, egress, run_blocking, sandboxes, stored_setup};
 
 impl Preparation<'_> {
     /// Gives a sandbox what the session's files said before they were first in one.
@@ -57,22 +57,29 @@ impl Preparation<'_> {
         let mut used = BTreeSet::from_iter(
             used_registries::of_commands(program.unwrap_or_default()).into_iter().map(String::from),
         );
-        // A repair may try out language versions and servers.
-        if self.plan.recipe.is_repair() {
+        // A setup task may try out language versions and servers.
+        let is_setup = self.plan.work.setup.is_some();
+        if is_setup {
             used.insert(CONDA.into());
         }
         let terms = &self.plan.work.terms;
         let is_untouched = journal.previous_run.is_none() && journal.terms.is_none();
         let commit = match &terms.settings_commit {
             Some(commit) => Some(commit.clone()),
-            None if self.plan.start.is_guarded => return Ok(used.into_iter().collect()),
+            None if self.plan.start.is_guarded && !is_setup => return Ok(used.into_iter().collect()),
             // The tree also has what the person has not committed yet, such as the draft of `init`.
             None if is_untouched => None,
             None => terms.first_commit.clone(),
         };
         if commit.is_some() || is_untouched {
             let (owner, tree) = (self.session_dir.owner.clone(), self.plan.start.tree.clone());
-            match run_blocking(move || owner.used_registries(tree, commit)).await {
+            let stored = stored_setup::text(terms);
+            let find = move || {
+                let project_file =
+                    if is_setup { Some(owner.first_draft(tree.clone(), stored)?) } else { stored };
+                owner.used_registries(tree, commit, project_file)
+            };
+            match run_blocking(find).await {
                 Ok(found) => used.extend(found),
                 Err(error) => self.show_and_record_note(format!(
                     "the project's package registries were not detected, so the sandbox will ask for each: {error}"

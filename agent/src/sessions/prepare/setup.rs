@@ -3,6 +3,7 @@
 use stratavore_adapter::Mode;
 use stratavore_journal::Record;
 use stratavore_journal::change::Event;
+use stratavore_settings::project::NAME;
 
 use super::Preparation;
 use crate::sessions::core::own_edit::{FirstWorkspace, Origin};
@@ -78,21 +79,30 @@ impl Preparation<'_> {
             let session = self.plan.helped_session().unwrap_or(&self.session_dir.session);
             recipe.person = format!("session/{session}");
         }
+        recipe.is_proof = self.plan.work.setup.is_some();
+        let mut beside = self.plan.work.terms.stored_files();
+        let stored = beside.remove(NAME);
         let read = move || {
-            let mut problem =
-                owner.settings(tree.clone(), trusted).map(|settings| recipe.settings = settings).err();
-            if recipe.is_repair() {
-                recipe.repaired = Some(recipe.settings.clone().into());
-                recipe.settings = std::mem::take(&mut recipe.settings).without_setup();
+            let mut problem = None;
+            // The warden of a setup task decides its settings.
+            if !recipe.is_proof {
+                problem = owner
+                    .settings(tree.clone(), trusted, stored.clone())
+                    .map(|settings| recipe.settings = settings)
+                    .err();
+            }
+            if !recipe.is_proof && !beside.is_empty() {
+                problem = problem.or(owner.place_stored(tree.clone(), beside).err());
             }
             let has_setup = recipe.settings.has_setup()
+                || recipe.is_proof
                 || is_container
                 || (has_docker && recipe.settings.services.is_some());
-            if has_setup && is_sandboxed {
+            if has_setup && is_sandboxed && !recipe.is_proof {
                 // Without the hash, the environment fits no other tree.
                 recipe.inputs = uuid::Uuid::new_v4().simple().to_string();
-                problem =
-                    problem.or_else(|| owner.inputs_hash(tree).map(|inputs| recipe.inputs = inputs).err());
+                problem = problem
+                    .or_else(|| owner.inputs_hash(tree, stored).map(|inputs| recipe.inputs = inputs).err());
             }
             recipe.is_due = has_setup && is_new;
             recipe.is_due.then(|| owner.open(&marker, Access::Replace)).transpose()?;
@@ -106,20 +116,20 @@ impl Preparation<'_> {
         self.plan.setup = recipe.settings.setup.clone().filter(|_| is_new);
         self.plan.work.lacks_private_network = !is_sandboxed && !recipe.settings.servers.is_empty();
         self.plan.recipe = recipe;
-        self.plan.recipe.is_proof = self.plan.start.kind == stratavore_adapter::Kind::Command
-            && self.plan.start.command.last().is_some_and(|word| word == stratavore_proto::PROOF_MARK);
         self.plan.work.first_workspace = self.first_workspace();
         let has_task = self.plan.start.mode == Mode::Task || self.plan.work.task_if_checked;
-        if has_task && self.plan.start.kind != stratavore_adapter::Kind::Command {
+        // Other tasks wait for a setup task, and its coding agent can try again.
+        if has_task && !self.plan.recipe.is_proof && self.plan.start.kind != stratavore_adapter::Kind::Command
+        {
             self.plan.recipe.retry = self.plan.start.retry;
         }
         Ok(())
     }
 
-    /// `init` proves the file of its own sessions, and a preview has no checks.
+    /// A setup task has its own proofs, and a preview has no checks.
     fn first_workspace(&self) -> Option<Box<FirstWorkspace>> {
         let RunPlan { recipe, start, work, preview, .. } = &self.plan;
-        if recipe.is_proof || recipe.is_repair() || preview.is_some() {
+        if recipe.is_proof || preview.is_some() {
             return None;
         }
         let is_of_base = start.is_guarded || work.terms.settings_commit.is_some();

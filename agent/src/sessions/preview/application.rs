@@ -73,12 +73,22 @@ pub(in crate::sessions) fn check_answers(answers: &[Answer]) -> Result<(), Failu
     }
 }
 
-/// Starts the preview, asks each server for its first page, and stops it.
-pub(in crate::sessions) fn try_out(settings: &PreviewSettings) -> Result<(), PreviewFailure> {
+/// Starts the preview, asks each server for its first page, and stops it. Returns a sentence about each answer.
+pub(in crate::sessions) fn try_out(settings: &PreviewSettings) -> Result<Vec<String>, PreviewFailure> {
     let mut application = Application::new(settings);
     application.default_label = Some("preview");
     let result = application.prepare().and_then(|()| application.start());
-    let Err(failure) = result.and_then(|answers| check_answers(&answers)) else { return Ok(()) };
+    let describe = |answer: &Answer| {
+        let name = answer
+            .name
+            .as_ref()
+            .map_or_else(|| "the application".into(), |name| format!("the server {name}"));
+        format!("{name} answers with the status {}", answer.status)
+    };
+    let failure = match result.and_then(|answers| check_answers(&answers).map(|()| answers)) {
+        Ok(answers) => return Ok(answers.iter().map(describe).collect()),
+        Err(failure) => failure,
+    };
     let mut output = String::new();
     for process in application.preparations.iter_mut().chain(&mut application.processes) {
         process.kill();

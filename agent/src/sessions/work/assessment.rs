@@ -37,7 +37,7 @@ pub(crate) struct Request {
     pub(crate) flaky: Vec<(String, JudgedTest)>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Response {
     pub(crate) id: String,
     /// The checks that fail in a fresh sandbox.
@@ -54,7 +54,7 @@ impl Steward<'_> {
         let is_due =
             self.work.is_assessed() && !findings.iter().any(Finding::counts) && self.has_work_to_check();
         // The end of the run reports a commit that fails.
-        if !is_due || self.commit_early().is_err() {
+        if !is_due || self.obsolete.is_set() || self.commit_early().is_err() {
             return Ok(None);
         }
         self.save(&Verdict { state: CheckStatus::Running, round, ..Verdict::default() });
@@ -85,7 +85,7 @@ impl Steward<'_> {
 
     /// Has the host run the checks before the session does, which usually spares that run. Also returns [`Response::review`].
     pub(super) fn try_fresh_first(&mut self) -> io::Result<(FreshRun, Option<String>)> {
-        if !self.work.tries_fresh_first(self.start) {
+        if !self.work.tries_fresh_first(self.start) || self.obsolete.is_set() {
             return Ok(Default::default());
         }
         let response = self
@@ -107,9 +107,10 @@ impl Steward<'_> {
             ..request
         };
         self.hand_over(REQUEST_FILE, &serde_json::to_vec(&request)?)?;
-        let response = await_response(&request.id);
+        let response = await_response(&request.id, &self.obsolete);
+        // This also tells the host to stop the trials of an obsolete request.
         fs::remove_file(self.start.dir.join(REQUEST_FILE)).ok();
-        Ok(response)
+        Ok(response.unwrap_or_default())
     }
 
     /// Evidence is for exactly the commit that is published, as its hooks have left it.
@@ -142,18 +143,18 @@ impl Steward<'_> {
     }
 }
 
-fn await_response(id: &str) -> Response {
+fn await_response(id: &str, obsolete: &super::checks::Obsolete) -> Option<Response> {
     let path = Path::new(SHOWN).join(RESPONSE_FILE);
     // An earlier response can be large, so it is parsed only once.
     let mut seen = None;
-    loop {
+    while !obsolete.is_set() {
         std::thread::sleep(POLL_INTERVAL);
         let stamp = path.metadata().ok().map(|file| (file.len(), file.modified().ok()));
         if stamp == seen {
             continue;
         }
         match serde_json::from_slice::<Response>(&fs::read(&path).unwrap_or_default()) {
-            Ok(response) if response.id == id => return response,
+            Ok(response) if response.id == id => return Some(response),
             // Some file systems have times in whole seconds.
             Ok(_) => {
                 seen = stamp.filter(|(_, time)| {
@@ -163,4 +164,5 @@ fn await_response(id: &str) -> Response {
             Err(_) => {}
         }
     }
+    None
 }

@@ -4,6 +4,8 @@ use std::io::{self, Read};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -41,11 +43,22 @@ enum Failure {
     FailedTests,
 }
 
-/// How a command's environment differs from the session's.
+/// Is set when a message has made the running checks obsolete.
+#[derive(Debug, Clone, Default)]
+pub struct Obsolete(pub(super) Arc<AtomicBool>);
+
+impl Obsolete {
+    pub(super) fn is_set(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// How a command's environment differs from the session's, and what ends it early.
 #[derive(Debug, Clone, Default)]
 pub struct Variables {
     pub set: Vec<(String, String)>,
     pub removed: Vec<String>,
+    pub obsolete: Obsolete,
 }
 
 /// Runs a command that has no tests, such as a hook.
@@ -185,7 +198,7 @@ pub(super) fn wait_for(
         if tail.len() > 2 * kept_bytes {
             tail.drain(..tail.len() - kept_bytes);
         }
-        if exit.is_some() || began.elapsed() > timeout {
+        if exit.is_some() || began.elapsed() > timeout || variables.obsolete.is_set() {
             break exit;
         }
         poll(&mut [PollFd::new(&output, PollFlags::IN)], Some(&POLL_INTERVAL)).ok();

@@ -1,14 +1,15 @@
 //! `stratavore-agent try`, with which a coding agent tries the `.stratavore.yaml` that it repairs. It runs in the agent's own sandbox,
-//! and proves nothing: `init` tries the result again in a fresh one.
+//! and proves nothing: the setup task tries the result again in a fresh one.
 
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
+use serde::{Deserialize, Serialize};
 use stratavore_settings::dirs::CURRENT_EXE;
-use stratavore_settings::project::{CheckSettings, NAME, PreviewSettings, ProjectFile, Settings};
-use stratavore_test_report::Invocation;
+use stratavore_settings::project::{Check, CheckSettings, NAME, PreviewSettings, ProjectFile, Settings};
+use stratavore_test_report::{Invocation, Policy};
 
 use super::checks;
 use super::run_checks::DEFAULT_TIMEOUT;
@@ -18,14 +19,19 @@ use crate::isolation::setup::servers::{self, Servers};
 use crate::isolation::setup::variables::{self, Places};
 use crate::isolation::setup::{Recipe, compose_command, registries, tools};
 use crate::isolation::{TRY, say};
+use crate::sessions::core::check_runs::{self, CheckFacts};
+use crate::sessions::core::feedback;
 use crate::sessions::preview::application::Application;
 use crate::sessions::preview::failure;
 use crate::sessions::project_files::ProjectFiles;
 
-const USAGE: &str = "usage: stratavore-agent try [--skip-setup] [--preview] [-- COMMAND]";
+const USAGE: &str =
+    "usage: stratavore-agent try [--setup | --skip-setup] [--check TEXT] [--preview] [-- COMMAND]";
 /// Set once the process has the variables of the file.
 const RESTARTED: &str = "SANDBOX_TRIES_DRAFT";
-const OUTPUT_BYTES_MAX: usize = 6000;
+/// In the coding agent's home. It has an [`Installed`].
+const INSTALLED_FILE: &str = "tried-setup.json";
+const OUTPUT_BYTES_MAX: usize = 12_000;
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -39,6 +45,8 @@ enum Error {
     Setup(#[from] SetupFailure),
     #[error("{0}\n{log}", log = .0.log)]
     Server(#[from] servers::Failure),
+    #[error("no check has `{0}` in its name or command")]
+    NoSuchCheck(String),
     #[error("{0} of the checks failed")]
     Checks(usize),
     #[error(transparent)]
@@ -47,9 +55,62 @@ enum Error {
     Io(#[from] io::Error),
 }
 
+/// Which steps of the setup are run.
+#[derive(Debug, Default, Clone, Copy)]
+enum Steps {
+    /// From the first that has not succeeded here.
+    #[default]
+    New,
+    All,
+    None,
+}
+
+/// What the sandbox has of a setup.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Installed {
+    /// With other languages, every step has to run again.
+    tools: String,
+    steps: Vec<String>,
+}
+
+impl Installed {
+    fn of(settings: &Settings, count: usize) -> Self {
+        let steps = settings.setup_commands().iter().take(count).cloned().collect();
+        Self { tools: serde_json::to_string(&settings.tools).unwrap_or_default(), steps }
+    }
+
+    /// How many steps at the beginning of this setup have run.
+    fn count_for(&self, settings: &Settings) -> usize {
+        let wanted = Self::of(settings, usize::MAX);
+        let same = self.steps.iter().zip(&wanted.steps).take_while(|(done, wanted)| done == wanted);
+        if self.tools == wanted.tools { same.count() } else { 0 }
+    }
+
+    fn read() -> Self {
+        let json = std::fs::read(Path::new(AGENT_HOME).join(INSTALLED_FILE)).unwrap_or_default();
+        serde_json::from_slice(&json).unwrap_or_default()
+    }
+
+    /// Without the record, a try only takes longer.
+    fn save(&self) {
+        std::fs::write(
+            Path::new(AGENT_HOME).join(INSTALLED_FILE),
+            serde_json::to_vec(self).unwrap_or_default(),
+        )
+        .ok();
+    }
+}
+
+/// Records that a new tree has got what this setup installs.
+pub(in crate::sessions) fn note_installed(settings: &Settings) {
+    Installed::of(settings, usize::MAX).save();
+}
+
 #[derive(Debug, Default)]
 struct Options {
-    skips_setup: bool,
+    steps: Steps,
+    /// Selects the checks.
+    filter: Option<String>,
     /// Starts the preview instead of the checks.
     starts_preview: bool,
     /// Runs instead of the checks.
@@ -61,7 +122,9 @@ impl Options {
         let mut options = Self::default();
         while let Some(argument) = arguments.next() {
             match argument.as_str() {
-                "--skip-setup" => options.skips_setup = true,
+                "--setup" => options.steps = Steps::All,
+                "--skip-setup" => options.steps = Steps::None,
+                "--check" => options.filter = Some(arguments.next().ok_or(Error::Usage)?),
                 "--preview" => options.starts_preview = true,
                 "--" => {
                     options.command = match &Vec::from_iter(arguments.by_ref())[..] {
@@ -130,8 +193,22 @@ fn set_up(recipe: &Recipe, places: &Places, options: &Options) -> Result<(), Err
     tools.warnings().for_each(|text| say(&text));
     let installed = servers::install(&settings.servers, places, recipe.timeout(), &[])?;
     installed.iter().filter_map(servers::Installed::warning).for_each(|text| say(&text));
-    for command in settings.setup_commands().iter().filter(|_| !options.skips_setup) {
+    let commands = settings.setup_commands();
+    let done = match options.steps {
+        Steps::New => Installed::read().count_for(settings),
+        Steps::All => 0,
+        Steps::None => return Ok(()),
+    };
+    if done > 0 {
+        say(&format!(
+            "{done} of the setup's {} steps have run here already; --setup runs them again",
+            commands.len()
+        ));
+    }
+    for (at, command) in commands.iter().enumerate().skip(done) {
+        Installed::of(settings, at).save();
         step(command, &describe(command, settings), recipe)?;
+        Installed::of(settings, at + 1).save();
     }
     Ok(())
 }
@@ -172,20 +249,32 @@ fn use_servers(
     }
     let mut failed = 0;
     let removed = Vec::from_iter((checks.port == Some(false)).then(|| "PORT".to_owned()));
-    let variables = checks::Variables { set: Vec::new(), removed };
-    for check in checks.checks() {
+    let variables = checks::Variables { removed, ..Default::default() };
+    let is_selected = |check: &Check| {
+        let has = |text: &String| {
+            check.command().contains(text) || check.name.iter().any(|name| name.contains(text))
+        };
+        options.filter.as_ref().is_none_or(has)
+    };
+    let selected = Vec::from_iter(checks.checks().filter(is_selected));
+    if let Some(text) = options.filter.clone().filter(|_| selected.is_empty()) {
+        return Err(Error::NoSuchCheck(text));
+    }
+    let policy = Policy { known_failures: checks.known_failures.clone(), ..Policy::default() };
+    for check in selected {
         say(&format!("checking: {}", check.command()));
         let dir = tree.join(check.dir.as_deref().unwrap_or_default());
         let invocation = Invocation { command: &check.run, top: tree, dir: &dir, junit: &check.junit };
-        let (found, _) =
+        let (mut found, _) =
             checks::run_tests(invocation, &variables, checks.timeout.unwrap_or(DEFAULT_TIMEOUT), &[]);
-        if found.has_failed() {
+        found.check = Some(CheckFacts::default());
+        let found = check_runs::judge(&found, &[], &[], &policy);
+        if found.counts() {
             failed += 1;
-            let output = found.output.as_deref().unwrap_or_default();
             writeln!(
                 io::stderr(),
                 "{}",
-                &output[output.ceil_char_boundary(output.len().saturating_sub(OUTPUT_BYTES_MAX))..]
+                feedback::quote(&found, OUTPUT_BYTES_MAX).unwrap_or_default().trim()
             )?;
         }
         super::run_checks::say_outcome(&found);

@@ -124,6 +124,11 @@ impl Git<'_> {
         std::fs::write(&new, lines.join("\n") + "\n").and_then(|()| std::fs::rename(new, file))
     }
 
+    /// Ignores one path, without a change to the repository's own rules.
+    pub(crate) fn ignore(self, path: &Path) -> io::Result<()> {
+        self.exclude([rule_for(path)])
+    }
+
     pub(super) fn exclude(self, more: impl IntoIterator<Item = String>) -> io::Result<()> {
         let known = self.excluded();
         let new = Vec::from_iter(more.into_iter().filter(|line| !known.contains(line)));

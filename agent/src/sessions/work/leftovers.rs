@@ -83,13 +83,15 @@ fn has_limit(pid: i32, mark: &str) -> bool {
 }
 
 fn await_end(mark: &str) -> Vec<Process> {
+    // This process has the limit too while the program runs.
+    let own = fs::read_link("/proc/self").ok().and_then(|link| link.to_str()?.parse().ok());
     let marked = |pid: i32| {
         let directory = File::open(format!("/proc/{pid}")).ok()?;
         (has_variable(pid, mark) || has_limit(pid, mark)).then_some(Process { pid, directory })
     };
     let began = Instant::now();
     loop {
-        let found = Vec::from_iter(all_pids().into_iter().filter_map(marked));
+        let found = Vec::from_iter(all_pids().into_iter().filter(|pid| Some(*pid) != own).filter_map(marked));
         if found.is_empty() || began.elapsed() > GRACE {
             return found;
         }

@@ -24,6 +24,7 @@ use crate::sessions::core::evidence::FreshRun;
 use crate::sessions::core::own_edit::Sections;
 use crate::sessions::core::verdict::Finding;
 use crate::sessions::core::{gaps, unchecked};
+use crate::sessions::stored_setup;
 
 /// What the runs of one round share.
 struct Round<'a> {
@@ -48,7 +49,7 @@ impl Steward<'_> {
         let (mut findings, review) = self.check_and_assess(is_due, edited, round)?;
         // A full disk can have kept the edits of a rebuild from being recorded.
         setup_edits::record(self.setup_watch()).map_err(io::Error::other)?;
-        if is_due {
+        if is_due && !self.obsolete.is_set() {
             self.find_named_failures(&mut findings);
             self.find_gaps(&findings);
             self.observe_tests(&findings);
@@ -82,6 +83,9 @@ impl Steward<'_> {
             self.save(&Verdict { state: CheckStatus::Running, round, ..Verdict::default() });
             self.rewritten.clear();
             let (fresh, review) = self.try_fresh_first()?;
+            if self.obsolete.is_set() {
+                return Ok(Default::default());
+            }
             if fresh.serves_as_checks {
                 self.choose_checks(fresh.changed.clone());
                 for found in &fresh.findings {
@@ -147,7 +151,7 @@ impl Steward<'_> {
             }
             // The attempt to confirm a failure can have changed files.
             let runs = self.run_until_stable(&round, delivered.filter(|_| !has_failed));
-            self.judge_runs(&round, &runs)?
+            if self.obsolete.is_set() { runs } else { self.judge_runs(&round, &runs)? }
         };
         self.note_by_products(&untracked);
         let unreadable = |why| Finding::new(NAME, format!("is invalid: {why}"), None);
@@ -160,12 +164,16 @@ impl Steward<'_> {
         // The base branch may have got more entries since this one left it.
         let base = self.work.has_published_base().then(|| self.any_branch().fork_point()).flatten();
         let before = match base {
-            Some(base) => listed(&Git(top).file(&base, NAME).ok().flatten().unwrap_or_default()),
+            Some(base) => {
+                let stored = || stored_setup::text(&self.work.terms).map(String::into_bytes);
+                listed(&Git(top).file(&base, NAME).ok().flatten().or_else(stored).unwrap_or_default())
+            }
             None => self.work.terms.checks.known_failures.clone(),
         };
         let path = top.join(NAME);
         let text = path.is_file().then(|| stratavore_settings::file::read(&path).ok()?).flatten();
-        let after = listed(text.unwrap_or_default().as_bytes());
+        let after =
+            listed(stored_setup::text_for(&self.work.terms, top).or(text).unwrap_or_default().as_bytes());
         ListEdits { withdrawn: &before - &after, relisted: &after - &before }
     }
 
@@ -206,7 +214,7 @@ impl Steward<'_> {
             return findings;
         }
         // The verdict of a check run is for the stored files, which only the first run has seen.
-        if self.work.check_run.is_some() {
+        if self.work.check_run.is_some() || self.obsolete.is_set() {
             return findings;
         }
         say(&format!("{} changed during the checks, so they run again", names(&changed)));
@@ -321,6 +329,7 @@ impl Steward<'_> {
             let git = Git(&self.start.tree);
             let trial = || self.run_checks(git.0, &RunOrder { scopes, ..RunOrder::default() });
             match base_trial::run(git, &self.start.dir, &base, trial) {
+                Ok(_) if self.obsolete.is_set() => {}
                 Ok(findings) => drop(self.base_runs.insert(base.clone(), findings)),
                 Err(error) => say(&format!("the checks cannot run on the base: {error}")),
             }

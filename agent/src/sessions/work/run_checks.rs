@@ -19,6 +19,7 @@ use crate::isolation::setup::variables::expand;
 use crate::sessions::core::check_runs::{CheckFacts, Origin, RunOrder, Scope};
 use crate::sessions::core::verdict::Finding;
 use crate::sessions::journal::redact;
+use crate::sessions::stored_setup;
 
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_mins(30);
 
@@ -49,7 +50,7 @@ impl Steward<'_> {
         findings
     }
 
-    /// Returns `None` if the test files cannot be selected.
+    /// Returns `None` if the test files cannot be selected, or the checks are obsolete.
     pub(super) fn run_check(
         &self,
         top: &Path,
@@ -57,7 +58,7 @@ impl Steward<'_> {
         scope: Scope,
         order: &RunOrder,
     ) -> Option<Finding> {
-        let (check, origin) = self.work.planned_checks().nth(index)?;
+        let (check, origin) = self.work.planned_checks().nth(index).filter(|_| !self.obsolete.is_set())?;
         let dir = self.directory_of(&check, origin, top);
         let whole = Invocation { command: &check.run, top, dir: &dir, junit: &check.junit };
         let selection = stratavore_test_report::select(whole, &order.test_files);
@@ -73,7 +74,7 @@ impl Steward<'_> {
         // The warden reports on trials, several of which may run at once.
         let is_reported = self.work.purpose == Purpose::Session;
         let label = redact(&self.secrets, check.command());
-        if is_reported {
+        if is_reported || self.work.proof.is_some() {
             say(&format!(
                 "checking{}: {label}",
                 if scope == Scope::Selected { " only the files of the failed tests" } else { "" }
@@ -124,6 +125,9 @@ impl Steward<'_> {
         {
             add_named_tests(report, run(command).0.report);
         }
+        if self.obsolete.is_set() {
+            return None;
+        }
         if let Some(dead) = self.find_dead_server(&label) {
             return Some(dead);
         }
@@ -145,8 +149,10 @@ impl Steward<'_> {
         let mut variables = Variables {
             set: Vec::from_iter(view.map(|view| ("PATH".into(), view.search_path.clone()))),
             removed: names.filter(|name| self.work.hides_from_checks(name)).collect(),
+            obsolete: self.obsolete.clone(),
         };
         if let Some(first) = &self.work.first_workspace
+            && stored_setup::text_for(&self.work.terms, top).is_none()
             && let Ok(of_tree) = Settings::read(top)
         {
             for (name, value) in first.changed_variables(of_tree) {

@@ -21,12 +21,9 @@ const HEAD_FILE: &str = "head";
 const PATHS_FILE: &str = "paths";
 
 impl RunPlan {
-    /// A proof of a project's file has to show what its setup changes, and the files of a trial or a preview go nowhere.
+    /// The files of a trial or a preview go nowhere.
     pub(in crate::sessions) fn leaves_out_setup_edits(&self) -> bool {
-        self.work.owns_tree
-            && self.work.purpose == Purpose::Session
-            && self.preview.is_none()
-            && !self.recipe.is_proof
+        self.work.owns_tree && self.work.purpose == Purpose::Session && self.preview.is_none()
     }
 }
 

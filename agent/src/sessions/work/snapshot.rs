@@ -254,7 +254,7 @@ impl Snapshot {
         output_of(Git(&self.top).command(words).env("GIT_INDEX_FILE", index), input)
     }
 
-    fn edited_files(&self) -> io::Result<BTreeSet<PathBuf>> {
+    pub(super) fn edited_files(&self) -> io::Result<BTreeSet<PathBuf>> {
         let listed = if self.git_dir.is_some() {
             split(&self.run_git("ls-files -zmo --exclude-standard", b"")?)
         } else {

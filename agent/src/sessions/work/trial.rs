@@ -26,6 +26,9 @@ impl Steward<'_> {
     pub(in crate::sessions) fn run_trial(&self, log: StartLog) -> io::Result<u8> {
         // The code under test has the same user, and must not write to the memory of this process.
         set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
+        if let Some(extent) = &self.work.proof {
+            return self.leave_result(&self.run_proof(extent, log));
+        }
         let files = self.work.order.changed.as_ref().map(|_| Files::of(&self.start.tree));
         let findings = self.run_checks(&self.start.tree, &self.work.order);
         let has_changed_files = files.is_some_and(|files| files.have_changed());
@@ -37,12 +40,12 @@ impl Steward<'_> {
             setup_output: log.setup_output.unwrap_or_default(),
             shortfalls: log.shortfalls,
             has_changed_files,
-            needs_rebuild: false,
+            ..Trial::default()
         })
     }
 
     /// A preview begins with empty databases.
-    fn try_preview(&self, settings: &PreviewSettings) -> Result<(), PreviewFailure> {
+    pub(super) fn try_preview(&self, settings: &PreviewSettings) -> Result<Vec<String>, PreviewFailure> {
         self.renew_servers().map_err(|found| PreviewFailure {
             what: format!("`{}` {}", found.result.command, found.result.failure),
             output: found.output.unwrap_or_default(),

@@ -265,15 +265,19 @@ impl HostRun {
 
     fn collect(&mut self, at: &mut Surroundings<'_>, call: MailCall, ticket: u32) -> Result<(), String> {
         let is_last = call.is_last;
-        let given: Vec<Message> = at.cluster.collect(self.epoch, call, at.mistake).0;
+        let (given, waiting): (Vec<Message>, _) = at.cluster.collect(self.epoch, call.clone(), at.mistake);
+        let left = stratavore_agent::sessions::core::left_waiting(&call, &given, waiting);
+        let mut messages = at.cluster.mailbox.messages.iter();
+        let has_interrupt = messages.any(|it| left.contains(&it.id) && it.parts[0].text.ends_with('!'));
+        let has_more = !left.is_empty();
         let was_given = !given.is_empty();
         let (records, messages) = self.history.messages.accept(given);
         self.write(at, records)?;
         let was_handed = !messages.is_empty() || (is_last && !was_given);
         if was_handed {
-            self.program.handed = Some(Handed { ticket, messages });
+            self.program.handed = Some(Handed { ticket, messages, has_more });
         }
-        self.core.observe(Event::Collected(Collected { was_given, was_handed }), at.now_ms);
+        self.core.observe(Event::Collected(Collected { was_given, was_handed, has_interrupt }), at.now_ms);
         Ok(())
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Simulated are the program, the disks, the store and the placement. Hosts die, are cut off, restart their agent and fill their
 //! disks; the store refuses uploads; answers get lost; the cluster is restored from a backup. Meanwhile a person sends, types,
-//! withdraws and moves. `judge` then asks what that person would.
+//! interrupts, withdraws and moves, also in the middle of a turn. `judge` then asks what that person would.
 
 mod host;
 mod judge;

@@ -23,7 +23,8 @@ enum Step {
     Ready,
     /// It has been sent this text, and has not written it down.
     Received(String),
-    Recorded,
+    /// A tool is running, and so many calls follow it.
+    Recorded(usize),
     Worked,
 }
 
@@ -36,6 +37,10 @@ pub(super) struct Program {
     has_worked: bool,
     /// The messages that it knows and has not worked on, also from before its start.
     open: Vec<String>,
+    /// The corrections that the program keeps for the end of the running call. They die with it.
+    passed: Vec<Message>,
+    /// For the tally.
+    pub(super) happened: Vec<&'static str>,
     pub(super) transcript: Vec<String>,
     pub(super) typed: Vec<Message>,
     /// As the driver could last write it.
@@ -54,7 +59,9 @@ pub(super) fn names_in(text: &str) -> Vec<String> {
 /// The text of a transcript line, with whether the model has said it.
 pub(super) fn said_in(line: &str) -> (bool, String) {
     let line: Value = serde_json::from_str(line).unwrap_or_default();
-    (line["type"] == "assistant", line["message"]["content"][0]["text"].as_str().unwrap_or_default().into())
+    let text =
+        line["message"]["content"][0]["text"].as_str().or_else(|| line["attachment"]["prompt"].as_str());
+    (line["type"] == "assistant", text.unwrap_or_default().into())
 }
 
 /// The messages that a transcript has, and those of them that the model says it has worked on.
@@ -82,6 +89,8 @@ impl Program {
             step: Step::Ready,
             has_worked: !transcript.is_empty(),
             open: known.into_iter().filter(|name| !done.contains(name)).collect(),
+            passed: Vec::new(),
+            happened: Vec::new(),
             transcript,
             typed: Vec::new(),
             asking: Asking::default(),
@@ -100,7 +109,7 @@ impl Program {
     }
 
     pub(super) fn type_line(&mut self, name: &str) {
-        let message = Message { id: format!("typed-{name}"), text: name.into(), sender: None };
+        let message = Message { id: format!("typed-{name}"), text: name.into(), ..Message::default() };
         self.typed.push(message.clone());
         self.queue.push(message);
     }
@@ -118,19 +127,54 @@ impl Program {
         }
         if self.is_stopping {
             // Claude Code ends the turn in its transcript if it gets the time.
-            if matches!(self.step, Step::Recorded | Step::Worked) && !is_disk_full && random.chance(700) {
+            if matches!(self.step, Step::Recorded(_) | Step::Worked) && !is_disk_full && random.chance(700) {
                 self.write("user", "[Request interrupted by user]");
             }
             self.exit = Some(Exit { reason: "restarted".into(), ..Exit::default() });
         } else if !is_disk_full {
-            self.take_step(tree);
+            self.take_step(tree, random);
             self.asking = self.queue.asking.clone();
         }
     }
 
-    fn take_step(&mut self, tree: &mut Files) {
+    /// The driver's part during a turn.
+    fn pass_corrections(&mut self) {
+        self.queue.listen(true);
+        while let Some(message) = self.queue.next_correction().cloned() {
+            self.queue.pass(message.id.clone());
+            self.passed.push(message);
+        }
+    }
+
+    /// Claude Code adds the corrections to the result of a call.
+    fn hear_corrections(&mut self) {
+        for Message { id, text, .. } in std::mem::take(&mut self.passed) {
+            let attachment = json!({"type": "queued_command", "prompt": text});
+            self.transcript.push(json!({"type": "attachment", "attachment": attachment}).to_string());
+            self.open.extend(names_in(&text));
+            self.queue.hear(&id);
+            self.happened.push("heard during a turn");
+        }
+    }
+
+    fn end_turn(&mut self) -> Step {
+        self.happened.extend(self.passed.drain(..).map(|_| "too late for its turn"));
+        self.queue.end_turn(self.mode);
+        self.has_worked = true;
+        Step::Ready
+    }
+
+    fn take_step(&mut self, tree: &mut Files, random: &mut Random) {
         self.handed.clone().into_iter().for_each(|handed| self.queue.receive(handed));
+        if matches!(self.step, Step::Recorded(_) | Step::Worked) {
+            self.pass_corrections();
+        }
         self.step = match self.step.clone() {
+            Step::Recorded(_) if self.queue.is_interrupted() => {
+                self.write("user", "[Request interrupted by user]");
+                self.happened.push("interrupted");
+                self.end_turn()
+            }
             Step::Ready => match self.first.take().or_else(|| self.queue.take(self.mode)) {
                 Some(text) => Step::Received(self.queue.begin_turn(text)),
                 None => {
@@ -143,18 +187,20 @@ impl Program {
             Step::Received(text) => {
                 self.write("user", &text);
                 self.open.extend(names_in(&text));
-                Step::Recorded
+                Step::Recorded(random.index(8))
             }
-            Step::Recorded => {
+            Step::Recorded(calls @ 1..) => {
+                self.hear_corrections();
+                Step::Recorded(calls - 1)
+            }
+            Step::Recorded(0) => {
                 tree.extend(self.open.iter().cloned());
                 Step::Worked
             }
             Step::Worked => {
                 let done = std::mem::take(&mut self.open).join("\n");
                 self.write("assistant", &format!("Done:\n{done}"));
-                self.queue.end_turn();
-                self.has_worked = true;
-                Step::Ready
+                self.end_turn()
             }
         };
     }

@@ -69,9 +69,11 @@ impl Cluster {
             .messages
             .retain(|message| !message.is_taken || mistake != Some(Mistake::ConfirmsWhenTaken));
         let given = answer.given.into_iter().map(|given| Message {
-            text: given.parts[0].text.clone(),
+            text: given.id.clone(),
+            interrupts: given.parts[0].text.ends_with('!'),
             id: given.id,
             sender: given.sender,
+            ..Message::default()
         });
         (given.collect(), answer.waiting)
     }
@@ -200,6 +202,9 @@ impl World {
                 }
                 Some(_) => {}
             }
+            for kind in std::mem::take(&mut self.runs[at].program.happened) {
+                self.tell(kind, "");
+            }
             self.judge.see_journal(&self.runs[at].journal, self.runs[at].epoch, &self.cluster.journals);
         }
     }
@@ -211,10 +216,10 @@ impl World {
         match self.random.below(if self.mode == Mode::Task { 150 } else { 400 }) {
             0..12 if self.cluster.summary.takes_messages && !self.is_finished => {
                 let name = self.judge.accept();
-                let piece =
-                    Piece { id: name.clone(), part: mailbox::Part::inline(name.clone()), ends_line: true };
+                let text = format!("{name}{}", if self.random.chance(150) { "!" } else { "" });
+                let piece = Piece { id: name, part: mailbox::Part::inline(text.clone()), ends_line: true };
                 self.cluster.mailbox.add(&Actor::System, Millis(self.now_ms), piece);
-                self.tell("sent", name);
+                self.tell("sent", text);
             }
             12..15 => {
                 let Some(at) = running

@@ -10,6 +10,9 @@ fn s11_s12_no_seed_loses_a_message_or_a_file_without_a_word() {
     for kind in [
         "withdrawn",
         "typed",
+        "heard during a turn",
+        "too late for its turn",
+        "interrupted",
         "move refused",
         "host destroyed",
         "disk full",

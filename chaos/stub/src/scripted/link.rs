@@ -64,8 +64,16 @@ impl Link {
         };
         match &event {
             Some(Event::InputEnded) => self.has_input_ended = true,
-            Some(Event::Line(line)) if line["type"] == "user" => self.messages.push_back(line.clone()),
+            Some(Event::Line(line)) if line["type"] == "user" => {
+                self.emit_state(line, "queued");
+                self.messages.push_back(line.clone());
+            }
             Some(Event::Line(line)) if line["type"] == "control_request" => {
+                if line["request"]["cancel_queued"] == true {
+                    for message in std::mem::take(&mut self.messages) {
+                        self.emit_state(&message, "cancelled");
+                    }
+                }
                 let response =
                     json!({"subtype": "success", "request_id": line["request_id"], "response": {}});
                 self.emit(&json!({"type": "control_response", "response": response}));
@@ -83,7 +91,19 @@ impl Link {
         while self.messages.is_empty() && !self.has_input_ended {
             self.next_event(None);
         }
-        self.messages.pop_front()
+        self.messages.pop_front().inspect(|message| self.emit_state(message, "started"))
+    }
+
+    /// Says what has become of a message, if that has a UUID.
+    fn emit_state(&self, message: &Value, state: &str) {
+        if message["uuid"].is_string() {
+            self.emit(&json!({"type": "command_lifecycle", "command_uuid": message["uuid"], "state": state}));
+        }
+    }
+
+    /// Whether a message has come during the turn.
+    pub(crate) fn has_message(&mut self) -> Result<bool, Interrupted> {
+        self.pause(Duration::ZERO).map(|()| !self.messages.is_empty())
     }
 
     /// Runs `work` on another thread. At an interrupt, `cancel` must make it return.

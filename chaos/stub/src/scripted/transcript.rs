@@ -83,8 +83,9 @@ impl Transcript {
 
     /// The conversation as the Messages API takes it: roles alternate, and each tool call has its result.
     pub(crate) fn messages(&self) -> Vec<Value> {
-        let messages = self.lines.iter().map(|line| &line["message"]);
-        let messages = messages.filter(|message| message["role"].is_string() && message["model"] != NO_MODEL);
+        let messages = Vec::from_iter(self.lines.iter().map(message_of));
+        let messages =
+            messages.iter().filter(|message| message["role"].is_string() && message["model"] != NO_MODEL);
         let blocks: Vec<_> = messages
             .flat_map(|message| blocks_of(&message["content"]).into_iter().map(|it| (&message["role"], it)))
             .collect();
@@ -99,6 +100,19 @@ impl Transcript {
         }
         merged.iter().map(|(role, content)| json!({"role": role, "content": content})).collect()
     }
+}
+
+/// A message that has come during a turn is framed in Claude Code's words, by which the stub knows it.
+fn message_of(line: &Value) -> Value {
+    if line["attachment"]["type"] != "queued_command" {
+        return line["message"].clone();
+    }
+    let mut blocks = blocks_of(&line["attachment"]["prompt"]);
+    for text in blocks.iter_mut().filter_map(|block| block.get_mut("text")) {
+        let (before, after) = stratavore_stub::CORRECTION_FRAME;
+        *text = format!("{before}{}{after}.", text.as_str().unwrap_or("")).into();
+    }
+    json!({"role": "user", "content": blocks})
 }
 
 fn blocks_of(content: &Value) -> Vec<Value> {

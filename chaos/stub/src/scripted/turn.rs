@@ -12,6 +12,7 @@ use crate::transcript::{NO_MODEL, Transcript};
 
 /// One that the shipped price list knows.
 const DEFAULT_MODEL: &str = "claude-sonnet-4-6";
+const CAPABILITIES: [&str; 2] = ["msg_lifecycle_v1", "interrupt_cancel_queued_v1"];
 const RETRIES: u32 = 10;
 /// In Claude Code's words, from which the adapter learns that a call was cut short.
 const INTERRUPTED_CALL: &str = "[Request interrupted by user for tool use]";
@@ -34,7 +35,7 @@ impl Agent {
         let mut has_succeeded = true;
         while let Some(line) = self.link.next_message() {
             self.emit(json!({"type": "system", "subtype": "session_state_changed", "state": "running"}));
-            self.emit(json!({"type": "system", "subtype": "init"}));
+            self.emit(json!({"type": "system", "subtype": "init", "capabilities": CAPABILITIES}));
             let message = json!({"role": "user", "content": line["message"]["content"]});
             self.transcript.append(json!({"type": "user", "uuid": line["uuid"], "message": message}));
             let outcome = self.work().unwrap_or_else(|Interrupted| {
@@ -46,7 +47,10 @@ impl Agent {
             self.emit(
                 json!({"type": "result", "subtype": "success", "is_error": !has_succeeded, "result": text}),
             );
-            self.emit(json!({"type": "system", "subtype": "session_state_changed", "state": "idle"}));
+            // A message that has missed the turn begins the next one at once.
+            if !self.link.has_message().unwrap_or_default() {
+                self.emit(json!({"type": "system", "subtype": "session_state_changed", "state": "idle"}));
+            }
         }
         has_succeeded
     }
@@ -97,6 +101,12 @@ impl Agent {
             }
             if message["stop_reason"] != "tool_use" {
                 return Ok(Ok(blocks.iter().filter_map(|block| block["text"].as_str()).collect()));
+            }
+            while self.link.has_message()?
+                && let Some(line) = self.link.next_message()
+            {
+                let attachment = json!({"type": "queued_command", "prompt": line["message"]["content"]});
+                self.transcript.append(json!({"type": "attachment", "attachment": attachment}));
             }
         }
     }

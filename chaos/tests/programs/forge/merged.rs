@@ -177,3 +177,23 @@ fn g9_a_follow_up_that_is_under_way_at_the_merge_gets_its_own_pull_request() {
     farm.await_comment(second.number, "The session has ended");
     assert_eq!((farm.repo.pulls().len(), text(&farm.session("note"), "stage")), (2, "done".into()));
 }
+
+#[test]
+fn g9_a_follow_up_that_fails_after_the_merge_needs_a_person_and_can_go_on() {
+    let farm = checked_farm();
+    farm.cli(&["run", "--pr", "--name", "note", "run: echo note >src/note"]).ok();
+    let first = farm.await_ready("note");
+    let waits = "run: echo more >src/more; until test -e /tmp/go; do sleep 0.2; done ;; status: 400";
+    farm.cli(&["run", "-c", "note", "-d", waits]).ok();
+    farm.request_with("/tmp/go");
+    farm.repo.squash("writer", first.number);
+    farm.await_pull("note", "merged", "is still working");
+    farm.beside("note", "touch /tmp/go");
+
+    farm.await_pull("note", "merged", "in no pull request");
+    farm.await_comment(first.number, "stratavore pull note");
+    assert_eq!((farm.repo.pulls().len(), text(&farm.session("note"), "stage")), (1, "needs_you".into()));
+    farm.cli(&["run", "-c", "note", "run: echo rest >src/rest"]).ok();
+    publish(&farm);
+    assert_eq!(changed_paths(&farm, "note"), ["src/more", "src/rest"]);
+}

@@ -41,7 +41,7 @@ fn the_first_half_hour() {
     page.is_admin = false;
     page.through(farm, "mkdir");
     page.directory = Some(farm.path("home/shop"));
-    assert!(page.through(farm, "stratavore init").contains("passed: sh test.sh"));
+    page.through(farm, "git add");
 
     page.typing(farm, "secrets set ANTHROPIC_API_KEY", KEY);
     page.means("target/release/stratavore-stub", "stratavore-stub");
@@ -52,7 +52,8 @@ fn the_first_half_hour() {
     });
     page.typing(farm, "secrets set ANTHROPIC_BASE_URL", url.trim());
 
-    assert!(page.through(farm, "stratavore run").contains("shop-1: succeeded"));
+    let first = page.through(farm, "stratavore run");
+    assert!(first.contains("shop-1: succeeded") && first.contains("passed: sh test.sh"), "{first}");
     assert_eq!(page.through(farm, "git show"), "apples\npears\nplums\n");
     assert!(page.through(farm, "stratavore hosts").contains("agent-2"));
     page.through(farm, "--detach");

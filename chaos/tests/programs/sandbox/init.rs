@@ -17,7 +17,7 @@ fn no_file_is_changed_and_no_destination_allowed_without_a_yes() {
         "printf '{own}' >.stratavore.yaml; echo 'curl -sf http://asked.test/ >got' >test.sh"
     ));
     farm.cli(&["init"]).exits(5).says(&["init --yes"]);
-    farm.cli(&words("init --yes")).exits(1).says(&["nothing was written", "--allow asked.test"]);
+    farm.cli(&words("init --yes --no-repair")).exits(1).says(&["nothing was written", "--allow asked.test"]);
     assert!(seen.lock().is_empty());
 
     let mut terminal = farm.terminal(&["init"], 60, 200);
@@ -37,7 +37,10 @@ fn no_file_is_changed_and_no_destination_allowed_without_a_yes() {
 #[test]
 fn what_works_only_on_the_laptop_or_in_spite_of_its_setup_is_no_proof() {
     let Some(farm) = Farm::start(1) else { return };
-    farm.cli(&words("init --project web")).exits(1).says(&["nothing to verify", "no known manifest"]);
+    farm.laptop("mkdir tests; touch tests/test_a.lisp");
+    farm.cli(&words("init --project web --no-repair"))
+        .exits(1)
+        .says(&["nothing to verify", "no known manifest"]);
     farm.laptop("echo local >.gitignore; touch local");
     for (content, cause) in [
         ("checks: cat local", "no such file"),
@@ -59,7 +62,7 @@ fn a_repair_counts_only_if_the_file_alone_makes_real_checks_pass() {
             "Repair .stratavore.yaml",
             &format!("run: {other} printf '{content}#%s' $(date +%N) >.stratavore.yaml ;; say: It passes."),
         );
-        farm.cli(&words("init --project web --repair"))
+        farm.cli(&words("init --project web"))
     };
     for (other, content, cause) in [
         ("touch made; echo >test.sh;", r"checks: sh test.sh\n", "other files were not applied"),
@@ -74,7 +77,7 @@ fn a_repair_counts_only_if_the_file_alone_makes_real_checks_pass() {
     repair("", r"workspace: {setup: touch made}\nchecks: sh test.sh\n").ok();
     assert!(file(&farm).unwrap().contains("touch made"));
     let sessions = farm.cli(&words("sessions -o json")).items("SessionList");
-    assert!(sessions.iter().all(|session| session["result"]["outcome"] == "succeeded"), "{sessions:#?}");
+    assert!(sessions.iter().all(|session| session["stage"] == "done"), "{sessions:#?}");
 }
 
 const APPLICATION: &str = r#"mkdir -p .github/workflows web mobile; printf '.env\n__pycache__\n' >.gitignore; echo 1 | tee .env.example >web/value
@@ -101,9 +104,10 @@ git add .; git commit -qm application"#;
 fn an_application_is_checked_as_in_ci_after_its_draft_was_corrected() {
     let Some(farm) = Farm::start(1) else { return };
     farm.laptop(APPLICATION);
-    farm.cli(&words("init --project web --yes"))
-        .exits(1)
-        .says(&["(`cp .env.exampel .env`) has failed", "stratavore init --project web --yes --resume"]);
+    farm.cli(&words("init --project web --yes --no-repair")).exits(1).says(&[
+        "(`cp .env.exampel .env`) has failed",
+        "stratavore init --project web --yes --no-repair --resume",
+    ]);
     assert_eq!(
         farm.laptop("git status --short; sed -i s/exampel/example/ .git/stratavore-draft/.stratavore.yaml"),
         ""
@@ -134,4 +138,71 @@ fn a_file_without_tests_gets_a_warning() {
     farm.laptop(r#"echo '{"scripts": {"lint": "touch ran"}}' >package.json"#);
     farm.cli(&words("init --dry-run")).ok().says(&["no tests were found"]);
     assert!(!farm.work().join("ran").exists());
+}
+
+/// Its setup waits for an answer about asked.test.
+const ASKS: &str = r"workspace: {setup: curl -sf asked.test >made}\nchecks: sh test.sh\n";
+
+fn setup_count(farm: &Farm) -> usize {
+    farm.cli(&words("sessions -o json")).items("SessionList").len()
+}
+
+#[test]
+fn a_repair_outlasts_ctrl_c_and_is_paid_for_once() {
+    // The person may have edited a file meanwhile, which the result does not cover.
+    for (edit, expected, count) in
+        [("true", "continuing with web-setup", 1), ("touch new", "other files or options", 2)]
+    {
+        let Some(farm) = Farm::start(1) else { return };
+        farm.web_server(80);
+        farm.laptop("echo made >.gitignore; echo 'test -e made' >test.sh; git add .; git commit -qm test");
+        farm.stub.teach(
+            "Repair .stratavore.yaml",
+            &format!("run: printf '{ASKS}' >.stratavore.yaml ;; say: Done."),
+        );
+        let mut terminal = farm.terminal(&words("init --project web"), 200, 200);
+        terminal.shows("It wants to reach asked.test");
+        terminal.type_bytes(b"\x03");
+        terminal.shows("web-setup keeps running");
+        terminal.wait();
+        assert_eq!(file(&farm), None);
+
+        farm.cli(&["inbox", "answer", &farm.await_question("web-setup", "asked.test"), "always"]).ok();
+        farm.stub.teach("Repair .stratavore.yaml", "say: I have been asked before.");
+        farm.laptop(edit);
+        farm.cli(&words("init --project web")).ok().says(&[expected, "passed: sh test.sh"]);
+        assert!(file(&farm).unwrap().contains("curl -sf asked.test"));
+        assert_eq!(setup_count(&farm), count, "{edit}");
+    }
+}
+
+#[test]
+fn a_stored_setup_is_proved_again_only_for_other_files() {
+    let Some(farm) = Farm::start(1) else { return };
+    farm.laptop("echo 'test -e README' >test.sh; git add .; git commit -qm test");
+    farm.cli(&words("init --project web")).ok();
+    let first = file(&farm);
+    for (script, count) in [("true", 1), ("touch new", 2), ("git add .; git commit -qm new", 3)] {
+        farm.laptop(&format!("rm .stratavore.yaml; {script}"));
+        farm.cli(&words("init --project web")).ok().says(&["passed: sh test.sh"]);
+        assert_eq!((file(&farm), setup_count(&farm)), (first.clone(), count), "{script}");
+    }
+    farm.laptop("rm .stratavore.yaml README");
+    farm.cli(&words("init --project web --no-repair")).exits(1).says(&["a check has failed"]);
+}
+
+#[test]
+fn failing_tests_are_recorded_after_a_yes() {
+    let Some(farm) = Farm::start(1) else { return };
+    let test = r"import unittest\nclass T(unittest.TestCase):\n  def test_ok(self): pass\n  def test_old(self): assert False\n";
+    farm.laptop(&format!(
+        "printf '{test}' >test_a.py; echo 'checks: python3 -B -m unittest' >.stratavore.yaml"
+    ));
+    let mut terminal = farm.terminal(&words("init --project web --no-repair"), 200, 200);
+    terminal.shows("test_old");
+    terminal.shows("Record the failing tests");
+    terminal.type_bytes(b"y\r");
+    terminal.shows("wrote .stratavore.yaml");
+    assert_eq!(terminal.wait().code(), Some(0));
+    assert!(file(&farm).unwrap().contains("test_old"));
 }

@@ -228,7 +228,8 @@ fn a_server_that_fails_is_named_with_its_log_and_is_no_failed_test() {
         ("redis: 7", &["redis has stopped", "user requested shutdown"]),
     ] {
         write(&farm, &format!("workspace: {{services: {{{services}}}}}\nchecks: python3 -B -m unittest"));
-        let ran = farm.cli(&words("init --project web --yes --record-failures")).exits(1).says(parts);
+        let ran =
+            farm.cli(&words("init --project web --yes --no-repair --record-failures")).exits(1).says(parts);
         assert!(!ran.stderr.contains("already fail"), "{ran}");
     }
     let ran = farm.cli(&["run", "--project", "web", "run: touch new"]).exits(10);

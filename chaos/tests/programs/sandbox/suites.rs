@@ -24,9 +24,10 @@ const SERVER: &str = "ci.yml, job server";
 fn a_suite_that_does_not_run_is_in_every_result_and_only_a_person_waives_it() {
     let Some(farm) = Farm::start(1) else { return };
     farm.laptop(APPLICATION);
-    farm.cli(&words("init --project web --yes"))
-        .ok()
-        .says(&["needs the service search, and no host offers docker", "--waive 'ci.yml, job server'"]);
+    farm.cli(&words("init --project web --yes --no-repair")).ok().says(&[
+        "needs the service search, and the project's sandboxes have no docker",
+        "--waive 'ci.yml, job server'",
+    ]);
     farm.laptop("git add .; git commit -qm ready");
     let run = |task: &str| farm.cli(&["run", "--project", "web", task]).ok().stdout;
     let own_waiver = format!("run: sed -i 's/^checks:/&\\n  waived: [\"{SERVER}\"]/' .stratavore.yaml");
@@ -142,35 +143,16 @@ fn a_repair_names_the_checks_that_it_has_removed() {
 }
 
 #[test]
-fn a_repaired_file_outlasts_an_interrupted_proof() {
-    let Some(farm) = Farm::start(1) else { return };
-    farm.laptop("echo 'checks: exit 1' >.stratavore.yaml");
-    farm.stub
-        .teach("Repair .stratavore.yaml", "run: echo 'workspace: {setup: sleep 600}' >>.stratavore.yaml");
-    let mut terminal = farm.terminal(&words("init --project web --yes --repair"), 200, 200);
-    terminal.shows("continues with .git/stratavore-draft");
-    terminal.signal(rustix::process::Signal::TERM);
-    terminal.wait();
-    farm.laptop("grep -q 'sleep 600' .git/stratavore-draft/.stratavore.yaml");
-}
-
-#[test]
-fn a_proven_draft_outlasts_an_interrupted_repair() {
+fn a_proven_draft_outlasts_a_stopped_repair() {
     let Some(farm) = Farm::start(1) else { return };
     farm.laptop(APPLICATION);
-    let slow = "run: echo '  setup: sleep 600' >new; sed -i '/^workspace:/r new' .stratavore.yaml";
-    for (script, moment, dir) in [
-        ("run: sleep 600", "is repairing the file", "stratavore-draft"),
-        (slow, "the draft that has passed stays in", "stratavore-draft.proven"),
-    ] {
-        farm.stub.teach("Repair .stratavore.yaml", script);
-        let mut terminal = farm.terminal(&words("init --project web --yes --repair"), 200, 200);
-        terminal.shows(moment);
-        terminal.signal(rustix::process::Signal::TERM);
-        terminal.wait();
-        let kept = farm.laptop(&format!("cat .git/{dir}/.stratavore.yaml"));
-        assert!(kept.contains("discover client") && !kept.contains("sleep"), "{kept}");
-    }
+    farm.stub.teach("Repair .stratavore.yaml", "run: echo 'checks: exit 1' >.stratavore.yaml; sleep 600");
+    let mut terminal = farm.terminal(&words("init --project web --yes"), 200, 200);
+    terminal.shows("sleep 600");
+    farm.cli(&words("kill web-setup")).ok();
+    terminal.shows("wrote .stratavore.yaml");
+    assert_eq!(terminal.wait().code(), Some(0));
+    farm.laptop("grep -q 'discover client' .stratavore.yaml");
 }
 
 const SHOP: &str = r#"mkdir -p .github/workflows; echo 'lts/*' >.nvmrc; echo 1 >price; echo update-notifier=false >.npmrc
@@ -212,8 +194,10 @@ fn the_file_follows_ci_and_the_version_file() {
     }
 
     farm.cli(&words("init --project web")).exits(5).says(&["is out of date", "init --yes"]);
-    let ran =
-        farm.cli(&words("init --project web --yes")).ok().says(&["listed as not run", "--repair or --waive"]);
+    let ran = farm
+        .cli(&words("init --project web --yes --no-repair"))
+        .ok()
+        .says(&["listed as not run", "--repair or --waive"]);
     assert!(ran.stdout.contains("wrote .stratavore.yaml"), "{ran}");
     farm.laptop("grep -q 'TZ=UTC npm test # ours' .stratavore.yaml; git commit -qam current");
     let broken = run("run: echo 2 >price");

@@ -47,7 +47,9 @@ fn ends(farm: &SessionFarm, name: &str, outcome: &str, verdicts: Value) -> Value
 #[test]
 fn g8_init_records_a_failing_test_and_a_correct_change_succeeds_after_one_whole_run() {
     let farm = farm("checks: npm test");
-    farm.cli(&words("init --yes")).exits(1).says(&["these tests already fail", "init --record-failures"]);
+    farm.cli(&words("init --yes --no-repair"))
+        .exits(1)
+        .says(&["these tests already fail", "init --record-failures"]);
     farm.cli(&words("init --record-failures")).ok();
     let ran = farm
         .cli(&["run", "--name", "fix", "run: echo four >>app; sh add four four; sh add idle one four"])

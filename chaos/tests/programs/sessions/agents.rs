@@ -14,6 +14,8 @@ fn assert_resumes_on_another_host(flags: &[&str], command: &[&str]) {
     farm.await_session("web-1", "idle", |session| session["state"] == "idle");
     let session = farm.turn("web-1", "and then");
     assert!(farm.request_with("and then").contains("medlar"));
+    // A clean move has nothing to tell the model. The stub would repeat a notice, and so end with the bare message.
+    assert_eq!(farm.said("web-1", "transcript", "person"), ["run: echo medlar >fruit", "and then"]);
     assert_eq!(
         (&session["last_sentence"], farm.beside("web-1", "cat fruit").as_str()),
         (&"Heard: and then".into(), "medlar\n")

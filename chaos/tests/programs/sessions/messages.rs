@@ -40,10 +40,11 @@ fn heard(farm: &SessionFarm, name: &str, last: &str) -> Vec<String> {
 fn s11_waiting_messages_are_listed_withdrawn_and_outlive_a_drain_and_a_dead_host() {
     let mut farm = farm();
     let name = farm.chat(&[]);
-    farm.say(&name, HELD);
+    // The second line waits from the beginning of the turn, so no later one is given to that turn.
+    farm.say(&name, &format!("{HELD}\nword 1"));
     farm.request_with("touch held");
     let long = format!("word {}", "x".repeat(100_000));
-    farm.say(&name, "word 1\nword never");
+    farm.say(&name, "word never");
     assert!(farm.cli(&["send", &name, &long[..50_000]]).ok().stderr.contains("line end"));
     farm.say(&name, &long[50_000..]);
     for _ in 0..2 {
@@ -173,9 +174,12 @@ fn a_task_takes_messages_while_it_is_queued_and_while_it_works_and_none_after_it
     cordon("uncordon");
     farm.request_with("touch held");
     farm.say(&name, "word 1\nword 2");
-    farm.beside(&name, "touch go");
+    farm.beside(
+        &name,
+        "until grep -q 'held\":.\"[0-9a-f]*\",' ../agent/run/mail-asking.json; do sleep 0.1; done; touch go",
+    );
     let ended = farm.await_session(&name, "closed", |session| session["closed"] == true);
-    assert_eq!((&ended["turns"], &ended["waiting_messages"]), (&2.into(), &0.into()));
+    assert_eq!((&ended["turns"], &ended["waiting_messages"]), (&1.into(), &0.into()));
     assert_eq!(heard(&farm, &name, "word 2"), ["word 1", "word 2"]);
     assert_eq!(farm.cli(&["send", &name, "word 3\n"]).code, Some(5));
 }

@@ -6,6 +6,7 @@ mod bad_input;
 mod broken_hosts;
 mod checks;
 mod continuing;
+pub(crate) mod corrections;
 mod deaths;
 mod delivery;
 mod demanding;

@@ -113,13 +113,13 @@ fn waiting_messages_neither_hide_a_failed_turn_nor_become_the_argument_of_a_comm
     let farm = farm(":");
     launch(&farm, "--name job", "run: until test -e go; do sleep 0.1; done ;; status: 400");
     farm.request_with("status: 400");
-    ["one", "/compact", "two"].iter().for_each(|text| farm.say("job", text));
+    ["/context", "one", "/compact", "two"].iter().for_each(|text| farm.say("job", text));
     farm.beside("job", "touch go");
     ends(&farm, "job", "failed");
-    assert_eq!(farm.session("job")["waiting_messages"], 3);
+    assert_eq!(farm.session("job")["waiting_messages"], 4);
     farm.cli(&words("resume job -m three")).ok();
     ends(&farm, "job", "succeeded");
-    assert_eq!(farm.said("job", "transcript", "person")[1..], ["one", "/compact", "two\nthree"]);
+    assert_eq!(farm.said("job", "transcript", "person")[1..], ["/context", "one", "/compact", "two\nthree"]);
 
     launch(&farm, "--name left", "status: 400");
     ends(&farm, "left", "failed");

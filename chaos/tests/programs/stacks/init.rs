@@ -6,7 +6,7 @@ use super::{Farm, Toolset, words};
 /// Returns the file that it has written.
 #[track_caller]
 fn init(farm: &Farm) -> String {
-    let ran = farm.cli(&words("init --project web --yes")).ok();
+    let ran = farm.cli(&words("init --project web --yes --no-repair")).ok();
     println!("{ran}");
     farm.laptop("cat .stratavore.yaml")
 }
@@ -49,7 +49,7 @@ stacks!(npm: NPM, pnpm: PNPM, yarn: YARN, pip: PIP, uv: UV, cargo: CARGO, go: GO
 #[test]
 fn services_of_a_compose_file() {
     let Some(farm) = Farm::start(Toolset::Docker, "compose", "images") else { return };
-    farm.cli(&words("init --project web")).exits(1).says(&["--allow @docker"]);
+    farm.cli(&words("init --project web --no-repair")).exits(1).says(&["--allow @docker"]);
     assert_works(&farm, "services: compose.yaml");
 }
 
@@ -86,7 +86,7 @@ fn check_mirror(stack: &Stack, script: &str) {
         server.display()
     ));
     farm.cli(&words("init --dry-run")).ok().says(&["names the registry"]);
-    farm.cli(&words("init --project web --yes")).exits(1).says(&["--store-tokens"]);
+    farm.cli(&words("init --project web --yes --no-repair")).exits(1).says(&["--store-tokens"]);
     assert!(farm.cli(&words("secrets list -o json")).items("SecretList").is_empty());
     let ran = farm.cli(&words("init --project web --yes --store-tokens")).ok();
     assert!(farm.downloads() > 0 && !ran.to_string().contains("mirror-token"), "{ran}");

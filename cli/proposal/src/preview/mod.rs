@@ -98,6 +98,8 @@ pub(crate) fn find(tree: &Tree<'_>, proposal: &Proposal) -> Vec<PreviewServer> {
     chosen
 }
 
+pub(crate) const NOT_INSTALLED: &str = "has no preview, because the setup does not install it";
+
 fn installed_servers(tree: &Tree<'_>, proposal: &Proposal) -> Vec<PreviewServer> {
     let setup = Vec::from_iter(proposal.setup.iter().flat_map(|step| {
         let effects = Effects::of(tree, &proposal.layout, &step.script.dir, &step.script.run);
@@ -124,10 +126,7 @@ fn installed_servers(tree: &Tree<'_>, proposal: &Proposal) -> Vec<PreviewServer>
                 );
             }
             None if servers.is_empty() => {}
-            None => tree.note(format!(
-                "the server in {} has no preview, because the setup does not install it",
-                place(&package.dir)
-            )),
+            None => tree.note(format!("the server in {} {NOT_INSTALLED}", place(&package.dir))),
         }
     }
     found

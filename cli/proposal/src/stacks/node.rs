@@ -4,7 +4,7 @@ use super::{Stack, first_used, unless_installed};
 use crate::effects::{Effects, Kind};
 use crate::shell::quote;
 use crate::tree::Dir;
-use crate::{Check, Language, Purpose, Role, Substitute, packages};
+use crate::{Check, Language, Purpose, packages};
 
 const MANIFEST: &str = "package.json";
 /// Each manager, with its lock files and its other files.
@@ -153,8 +153,7 @@ fn command(dir: Dir<'_>, manager: &str, name: &str) -> Option<String> {
 
 fn checks(dir: Dir<'_>, manager: &str) -> Vec<Check> {
     let manifest = dir.data(MANIFEST);
-    let mut tests = TESTS.into_iter().filter_map(|name| Some((name, command(dir, manager, name)?)));
-    let main = tests.next();
+    let main = TESTS.into_iter().find_map(|name| Some((name, command(dir, manager, name)?)));
     let scripts = ["pretest", "posttest"].into_iter().chain(main.as_ref().map(|(name, _)| *name));
     let called = Vec::from_iter(
         scripts.filter_map(|name| manifest["scripts"][name].as_str()).flat_map(|text| text.split(' ')),
@@ -164,6 +163,5 @@ fn checks(dir: Dir<'_>, manager: &str) -> Vec<Check> {
     let others = others
         .filter(|(name, _)| !called.contains(name))
         .filter_map(|(name, purpose)| Some(Check::new(command(dir, manager, name)?, purpose)));
-    let role = Role::Test { simpler: tests.next().map(|(_, run)| Substitute::OtherTests(run)) };
-    others.chain(main.map(|(_, run)| Check { role, ..Check::test(run) })).collect()
+    others.chain(main.map(|(_, run)| Check::test(run))).collect()
 }

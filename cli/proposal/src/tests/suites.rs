@@ -152,27 +152,17 @@ fn a_waiver_is_added_without_quotes() {
 }
 
 #[test]
-fn a_suite_still_runs_if_the_manifests_command_has_the_same_tests() {
-    for (command, expected) in [
-        ("pytest -n 4 --junitxml=out.xml", "!not_run"),
-        ("pytest -c integration.ini", "in its place may run other tests"),
-        ("pytest integration", "in its place may run other tests"),
+fn no_rule_replaces_the_main_tests_with_others() {
+    let scripts = ("package.json", r#"{"scripts": {"test": "jest", "test:unit": "jest unit"}}"#);
+    let ci = |command| workflow(&["pip install -e . pytest", command]);
+    for files in [
+        &[PROJECT, PYTEST, (WORKFLOW, &ci("pytest -n 4"))][..],
+        &[PROJECT, PYTEST, (WORKFLOW, &ci("pytest integration"))],
+        &[scripts],
     ] {
-        let proposal = of(&[PROJECT, PYTEST, (WORKFLOW, &workflow(&["pip install -e . pytest", command]))]);
-        let next = proposal.without(&proposal.check_commands()).unwrap();
-        assert!(next.has_tests());
-        assert_shows(&next, &[expected]);
+        let proposal = of(files);
+        assert_eq!(proposal.without(&proposal.check_commands()), None, "{files:?}");
     }
-}
-
-#[test]
-fn the_manifests_command_keeps_the_values_that_ci_computes() {
-    let secret = "A_SECRET=$(openssl rand -hex 8); echo A_SECRET=$A_SECRET >> $GITHUB_ENV";
-    let steps = ["pip install -e . pytest", secret, "pytest -n 4"];
-    let proposal = of(&[PROJECT, PYTEST, (WORKFLOW, &workflow(&steps))]);
-    let commands = proposal.without(&proposal.check_commands()).unwrap().check_commands().concat();
-    assert!(commands.contains(r#"export A_SECRET="$(openssl rand -hex 8)" && "#), "{commands}");
-    assert!(!commands.contains("-n 4"), "{commands}");
 }
 
 #[test]

@@ -67,6 +67,11 @@ fn only_a_change_of_gates_or_versions_makes_a_file_outdated() {
         (WORKFLOW, [CI, E2E].concat(), "ci.yml now runs `all of job e2e`"),
         (other, on_pull("{run: npx tsc --noEmit}"), "other.yml now runs `npx tsc --noEmit`"),
         (WORKFLOW, edited("version: 20", "version: 22"), ".github/workflows/ci.yml now asks for node 22"),
+        (
+            WORKFLOW,
+            edited("npm ci", "npm ci --force"),
+            "CI now installs with `npm ci --force`; CI no longer installs with `npm ci`",
+        ),
         (".nvmrc", "20.3.1".into(), ".nvmrc now asks for node 20.3.1"),
         (WORKFLOW, edited("      - run: npx eslint .\n", ""), "ci.yml no longer runs `npx eslint .`"),
         (
@@ -292,4 +297,29 @@ fn a_version_file_is_read_as_people_save_it_or_its_fault_is_named() {
             Settings::parse(format!("workspace: {{tools: {{node: {path}}}}}").as_bytes()).unwrap_err();
         assert!(error.why.contains(cause), "{error}");
     }
+}
+
+#[test]
+fn an_update_follows_the_installation_steps_of_ci_and_keeps_other_steps() {
+    let first = with_ci(CI).update("").unwrap().text;
+    let with_own_step = first.replacen("- npm ci", "- npm ci\n    - ./mine", 1);
+    let edited = first.replacen("- npm ci", "- npm ci --mine", 1);
+    let forced = CI.replace("npm ci", "npm ci --force");
+    let generating = CI.replace("- run: npm ci", "- run: npm ci\n      - run: npm install -g left-pad");
+    for (file, ci, expected) in [
+        (&first, &forced, &["setup: - npm ci --force", "!- npm ci -  ", "its step is removed"][..]),
+        (&with_own_step, &forced, &["setup: - npm ci --force - ./mine"]),
+        (&with_own_step, &generating, &["- npm ci", "left-pad", "- ./mine", "it is added to the setup"]),
+        (&edited, &forced, &["- npm ci --force - npm ci --mine", "remove its step yourself"]),
+    ] {
+        assert_updates(file, &[PACKAGE, (WORKFLOW, ci)], expected);
+    }
+}
+
+#[test]
+fn a_file_of_a_project_without_tests_is_outdated_once_it_has_some() {
+    let file = of(&[("README.md", "")]).with_record("").unwrap();
+    assert_eq!(differences(&file, &[("README.md", "")]), "");
+    assert_eq!(differences(&file, &[PACKAGE]), "the repository now has tests");
+    assert_updates(&file, &[PACKAGE], &["npm test"]);
 }

@@ -9,26 +9,21 @@ mod rewrite;
 mod setup;
 mod state;
 
-use std::collections::BTreeSet;
-
 pub(crate) use self::plan::coverage;
 use self::plan::{Action, Plan};
 use self::reader::Rejection;
 pub(crate) use self::setup::Installed;
 use crate::ci::{Job, Trigger};
-use crate::effects::{Effect, Effects, Kind};
+use crate::effects::{Effect, Kind};
 use crate::pattern::{is_command, is_in, mentions};
 use crate::services::{self, Service};
 use crate::tree::Tree;
-use crate::{Check, Gate, Language, Package, Proposal, Purpose, Reason, Role, Substitute};
+use crate::{Check, Gate, Language, Package, Proposal, Purpose, Reason, Role};
 
 /// Words in the names of jobs that repeat the tests in an unusual environment.
 const VARIANTS: &str = "msrv min minimal minimum old oldest lowest nightly beta future next compat* upgrade \
     pypy typeguard coverage cov codecov sonar* release benchmark* perf* load*";
 const SUITES: &str = "integ* e2e smoke acceptance functional browser";
-/// The options of test runners that change how the tests run or report, and not which.
-const NEUTRAL_OPTIONS: &str = "-v* -q --verbos* --silent --cov* -cover* --junit* --report* --color* --durations* -n -n=* auto \
-    --numprocesses* --parallel* --maxWorkers* --runInBand --ci --no-input --noinput --keepdb --timeout* -race --locked";
 /// How many jobs may test the same packages, because every check runs after every turn.
 const TEST_JOBS_MAX: usize = 3;
 
@@ -80,11 +75,8 @@ pub(crate) fn add_jobs(proposal: &mut Proposal, tree: &Tree<'_>, jobs: &[Job]) -
         for service in &plan.services {
             service.add_to(&mut services, tree);
         }
-        checks.extend(
-            plan.actions
-                .iter()
-                .filter_map(|action| Some((position, check(tree, &layout, &plan, action, &taken)?))),
-        );
+        checks
+            .extend(plan.actions.iter().filter_map(|action| Some((position, check(&plan, action, &taken)?))));
         taken.push(plan);
     }
     // Another row of the same matrix may have been taken.
@@ -281,13 +273,7 @@ fn is_redundant(plan: &Plan<'_>, taken: &[Plan<'_>]) -> bool {
     main.filter(|action| !has_tests || action.kind >= Kind::Test).all(adds_nothing)
 }
 
-fn check(
-    tree: &Tree<'_>,
-    layout: &[Package],
-    plan: &Plan<'_>,
-    action: &Action,
-    taken: &[Plan<'_>],
-) -> Option<Check> {
+fn check(plan: &Plan<'_>, action: &Action, taken: &[Plan<'_>]) -> Option<Check> {
     let purpose = action.purpose()?;
     let first_row =
         taken.iter().position(|other| other.job.label() == plan.job.label()).unwrap_or(taken.len());
@@ -303,43 +289,13 @@ fn check(
     Some(Check {
         script: action.script.clone(),
         without_coverage: None,
-        role: if is_required {
-            Role::Test { simpler: simpler(tree, layout, action) }
-        } else {
-            Role::Optional
-        },
+        role: if is_required { Role::Test } else { Role::Optional },
         purpose,
         paths: plan.job.paths.clone(),
         covers: action.covers.clone(),
         origin: plan.origin(),
         gate: Some(action.gate(plan.job)),
     })
-}
-
-/// The manifest's command for the tests of the same package.
-fn simpler(tree: &Tree<'_>, layout: &[Package], action: &Action) -> Option<Substitute> {
-    let roots = BTreeSet::from_iter(action.covers.iter().map(|package| (package.language, package.root())));
-    let script = action.plain.clone().filter(|_| roots.len() == 1)?;
-    let is_installed = !action.effects.runs("tox|nox|hatch");
-    if !is_installed || script.is_same_command(&action.script) {
-        return None;
-    }
-    let plain = Effects::of(tree, layout, &script.dir, &script.run);
-    let mut tests = action.effects.all.iter().filter(|effect| effect.kind == Kind::Test);
-    Some(if tests.all(|own| plain.all.iter().any(|other| includes_tests(other, own))) {
-        Substitute::SameTests(script.run)
-    } else {
-        Substitute::OtherTests(script.run)
-    })
-}
-
-/// Whether `own` only adds options that cannot select further tests.
-fn includes_tests(plain: &Effect, own: &Effect) -> bool {
-    let added = own.words.iter().filter(|word| !plain.words.contains(word));
-    plain.kind == Kind::Test
-        && plain.dir == own.dir
-        && plain.words.first() == own.words.first()
-        && added.into_iter().all(|word| is_in(word, NEUTRAL_OPTIONS) || word.parse::<u32>().is_ok())
 }
 
 /// Restores the order of the jobs in their files. A command that several jobs share runs at its first place.

@@ -38,8 +38,6 @@ pub(super) struct Action {
     pub(super) script: Script,
     pub(super) effects: Effects,
     pub(super) covers: BTreeSet<Package>,
-    /// The manifest's command for the tests of the same package, after the statements that set CI's variables.
-    pub(super) plain: Option<Script>,
 }
 
 impl Action {

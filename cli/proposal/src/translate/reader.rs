@@ -1,6 +1,6 @@
 //! Decides for each statement of a job whether it is setup, a check, or left out.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use stratavore_settings::project::{Tool, is_package_name};
 
@@ -346,8 +346,7 @@ impl<'a> Reader<'a> {
                     .cloned(),
             );
         }
-        let plain = self.plain_test(&covers, &script.dir);
-        let action = Action { kind, text: text.clone(), script, effects, covers, plain };
+        let action = Action { kind, text: text.clone(), script, effects, covers };
         let is_rerun = |other: &Action| {
             other.kind == Kind::Test
                 && other.covers == action.covers
@@ -384,11 +383,6 @@ impl<'a> Reader<'a> {
                 self.plan.unrun.push(lost);
             }
         }
-    }
-
-    fn plain_test(&self, covers: &BTreeSet<Package>, dir: &str) -> Option<Script> {
-        let package = covers.first().filter(|package| package.dir == dir)?;
-        self.state.script(&stacks::test_command(self.tree, package)?, &self.plan.services).ok()
     }
 
     fn finish(self) -> Result<Plan<'a>, Rejection> {

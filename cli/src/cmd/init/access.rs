@@ -1,15 +1,15 @@
 //! Asks for what a proposal needs of its project: destinations, a Docker engine, and containers. No file of a repository can grant those.
 
-use stratavore_proposal::{Destinations, Proposal};
+use stratavore_proposal::{Destinations, Draft, Proposal};
 use stratavore_proto::v1::{self, SandboxChange, SandboxRules, UpdateProjectRequest};
 use stratavore_settings::project::used_registries::{self, CONDA};
 use stratavore_settings::project::{NAME, Settings, Tool};
 
-use super::files::Draft;
-use super::proof::Prover;
-use super::{InitArgs, docker, say};
+use super::setup::Setup;
+use super::{docker, say};
 use crate::app::App;
 use crate::args::isolation::Isolation;
+use crate::cmd::shared::repository::Repository;
 use crate::errors::Result;
 use crate::term::prompt::Usually;
 use crate::{client, cluster_reads};
@@ -17,14 +17,14 @@ use crate::{client, cluster_reads};
 const DOCKER: &str = "@docker";
 const DETECTED: &str = "@detected";
 
-/// Takes from the proposal what no host offers, or the person does not want.
+/// Takes from the proposal what no host offers, or the person does not want, as the host will.
 pub(super) async fn arrange(
-    prover: &mut Prover<'_>,
-    args: &InitArgs,
+    setup: &mut Setup<'_>,
+    repository: &Repository,
     proposal: &mut Proposal,
     draft: &Draft,
 ) -> Result<()> {
-    let app = prover.app;
+    let app = setup.app;
 
     let hosts = docker::ready_hosts(app).await?;
     let is_offered = |feature: &str| docker::is_offered(&hosts, feature);
@@ -34,13 +34,13 @@ pub(super) async fn arrange(
             .iter()
             .flat_map(|found| found.destinations.clone())
             .collect::<Destinations>();
-        let question = format!("Run all sessions of {} in the container of {file}?", prover.project);
+        let question = format!("Run all sessions of {} in the container of {file}?", setup.project);
         if !is_offered(if needs.contains_key(DOCKER) { "docker:container" } else { "isolation:container" }) {
             say(&format!("note: {file} is not used, since no host can run it; `stratavore doctor` says why"));
             proposal.devcontainer = None;
-        } else if prover.level == Isolation::Container || args.agrees(app, &question, Usually::Yes)? {
-            prover.level = Isolation::Container;
-            ask_for(prover, args, draft, &needs).await?;
+        } else if setup.level == Isolation::Container || setup.args.agrees(app, &question, Usually::Yes)? {
+            setup.level = Isolation::Container;
+            ask_for(setup, repository, draft, &needs).await?;
         } else {
             say(&format!(
                 "note: {file} is not used without your consent, which `stratavore init --yes` gives"
@@ -48,16 +48,16 @@ pub(super) async fn arrange(
             proposal.devcontainer = None;
         }
     }
-    if let Some(why) = provide_docker(prover, args, draft).await? {
-        prover.lacks_services = proposal.leave_out_containers(why);
+    if let Some(why) = provide_docker(setup, repository, draft).await? {
+        proposal.leave_out_containers(why);
     }
     if !draft.workspace.packages.is_empty()
-        && prover.level != Isolation::Container
+        && setup.level != Isolation::Container
         && is_offered("isolation:container")
     {
         say(&format!(
             "note: a container would install the system packages by itself; to use one, run `stratavore projects set {} --isolation container --image {}`",
-            prover.project,
+            setup.project,
             image_for(&draft.workspace)
         ));
     }
@@ -69,33 +69,38 @@ pub(super) async fn arrange(
         proposal.destinations.insert(CONDA.into(), "installing a language version".into());
     }
     for (entry, source) in &proposal.destinations {
-        ask_for(prover, args, draft, &[(entry.clone(), source.clone())].into()).await?;
+        ask_for(setup, repository, draft, &[(entry.clone(), source.clone())].into()).await?;
     }
     Ok(())
 }
 
 /// Asks for what the Compose services of a draft need. Returns why they cannot run.
-pub(super) async fn provide_docker(
-    prover: &mut Prover<'_>,
-    args: &InitArgs,
+async fn provide_docker(
+    setup: &mut Setup<'_>,
+    repository: &Repository,
     draft: &Draft,
 ) -> Result<Option<&'static str>> {
     let Some(services) = &draft.workspace.services else { return Ok(None) };
     let files = services.files.join(", ");
-    let read = |name: &String| draft.new_files.get(name).cloned().or_else(|| prover.read_file(name));
+    let read = |name: &String| draft.new_files.get(name).cloned().or_else(|| read_file(repository, name));
     let needs = stratavore_proposal::needs_of_compose(
         services,
         &Vec::from_iter(services.files.iter().filter_map(read)),
     );
-    let feature = if prover.level == Isolation::Container { "docker:container" } else { "docker:sandbox" };
+    let feature = if setup.level == Isolation::Container { "docker:container" } else { "docker:sandbox" };
     // With @docker, the project's sandboxes would wait for such a host.
-    prover.docker_problem =
-        if !docker::provide(prover.app, feature, &format!("The services of {files} need Docker")).await? {
+    let problem =
+        if !docker::provide(setup.app, feature, &format!("The services of {files} need Docker")).await? {
             Some("no host offers Docker")
         } else {
-            (!ask_for(prover, args, draft, &needs).await?).then_some("the project may not use Docker")
+            (!ask_for(setup, repository, draft, &needs).await?).then_some("the project may not use Docker")
         };
-    Ok(prover.docker_problem)
+    Ok(problem)
+}
+
+fn read_file(repository: &Repository, name: &str) -> Option<String> {
+    let path = repository.root.join(name);
+    path.is_file().then(|| stratavore_settings::file::read(&path).ok()?).flatten()
 }
 
 /// A Debian image with compilers. Its package manager can fetch an installer for other language versions.
@@ -116,22 +121,18 @@ fn covers(rules: &SandboxRules, entry: &str) -> bool {
 
 /// Returns whether the project has all of them afterwards.
 async fn ask_for(
-    prover: &mut Prover<'_>,
-    args: &InitArgs,
+    setup: &mut Setup<'_>,
+    repository: &Repository,
     draft: &Draft,
     needs: &Destinations,
 ) -> Result<bool> {
-    let project = cluster_reads::fetch_project_for_launch(prover.app, prover.project).await?;
+    let project = cluster_reads::fetch_project_for_launch(setup.app, setup.project).await?;
     let mut rules = project.and_then(|project| project.sandbox).unwrap_or_default();
     if rules.allowed.iter().any(|entry| entry == DETECTED) {
-        let paths = prover.repository.list_with_git(&[
-            "ls-files",
-            "-z",
-            "--cached",
-            "--others",
-            "--exclude-standard",
-        ])?;
-        let read = |path: &str| if path == NAME { Some(draft.text.clone()) } else { prover.read_file(path) };
+        let paths =
+            repository.list_with_git(&["ls-files", "-z", "--cached", "--others", "--exclude-standard"])?;
+        let read =
+            |path: &str| if path == NAME { Some(draft.text.clone()) } else { read_file(repository, path) };
         rules.allowed.extend(used_registries::of_files(&paths, read).into_iter().map(String::from));
         // It is needed only for languages and servers, which a later draft has if this one's containers are left out.
         rules.allowed.push(CONDA.into());
@@ -140,15 +141,15 @@ async fn ask_for(
     let Some(source) = missing.first().map(|entry| &needs[entry]) else { return Ok(true) };
     let names = missing.iter().map(|entry| if entry == DOCKER { "a Docker engine (@docker)" } else { entry });
     let need = format!("{source} needs {}", Vec::from_iter(names).join(" and "));
-    if args.agrees(
-        prover.app,
-        &format!("{need}. Allow that for the sandboxes of {}?", prover.project),
+    if setup.args.agrees(
+        setup.app,
+        &format!("{need}. Allow that for the sandboxes of {}?", setup.project),
         Usually::No,
     )? {
-        return allow(prover.app, prover.project, missing).await.map(|()| true);
+        return allow(setup.app, setup.project, missing).await.map(|()| true);
     }
     say(&format!("note: {need}, which is not allowed"));
-    prover.refuse(missing);
+    setup.refuse(missing);
     Ok(false)
 }
 

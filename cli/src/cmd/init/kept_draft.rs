@@ -4,10 +4,11 @@ use std::fs;
 use std::io;
 use std::path::PathBuf;
 
+use stratavore_proposal::{Draft, NewFiles};
 use stratavore_settings::file;
 use stratavore_settings::project::NAME;
 
-use super::files::{Draft, NewFiles};
+use super::files;
 use crate::cmd::shared::repository::Repository;
 use crate::errors::{Exit, Failure, Result};
 
@@ -17,13 +18,7 @@ pub(super) struct KeptDraft {
 
 impl KeptDraft {
     pub(super) fn of(repository: &Repository) -> Result<Self> {
-        let git_dir = repository.list_with_git(&["rev-parse", "--absolute-git-dir"])?.concat();
-        Ok(Self { dir: PathBuf::from(git_dir.trim_end_matches('\n')).join("stratavore-draft") })
-    }
-
-    /// Where a draft that has passed stays while the file of its repair is still unproven.
-    pub(super) fn proven(&self) -> Self {
-        Self { dir: self.dir.with_extension("proven") }
+        Ok(Self { dir: files::git_dir(repository)?.join("stratavore-draft") })
     }
 
     /// The path for the user to edit.
@@ -43,7 +38,7 @@ impl KeptDraft {
             fs::rename(&self.dir, &backup)?;
             super::say(&format!("note: the previous draft was moved to {}", backup.display()));
         }
-        fs::create_dir(&self.dir).and_then(|()| draft.write_into(&self.dir))
+        fs::create_dir(&self.dir).and_then(|()| files::write_into(&self.dir, &draft.files()))
     }
 
     pub(super) fn load(&self) -> Result<Draft> {
@@ -54,7 +49,7 @@ impl KeptDraft {
         };
         let missing = || {
             Failure::new(Exit::NotFound, "there is no draft to resume")
-                .cause("only a failed or interrupted `init` leaves one")
+                .cause("only a failed `init` leaves one")
                 .advise("stratavore init")
         };
         if !self.dir.exists() {

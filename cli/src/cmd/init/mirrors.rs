@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use sha2::{Digest, Sha256};
-use stratavore_proposal::Proposal;
+use stratavore_proposal::{NewFiles, Proposal};
 use stratavore_proto::v1::SetSecretRequest;
 use stratavore_settings::project::{NAME, Registry, Settings};
 use stratavore_settings::{ca_bundle, file};
 
-use super::files::NewFiles;
 use super::user_registries::{Found, Mirror, User};
 use super::{InitArgs, say};
 use crate::app::App;
@@ -17,7 +16,7 @@ use crate::cmd::secrets;
 use crate::errors::Result;
 use crate::term::prompt::{Usually, offer};
 
-const CA_FILE: &str = ".stratavore-ca.crt";
+pub(super) const CA_FILE: &str = ".stratavore-ca.crt";
 const TO_AGREE: &str =
     "to use it, remove the `workspace` section once it is written, and run `stratavore init --yes`";
 

@@ -1,5 +1,5 @@
 //! The `launch` command, which starts runners. In an interactive terminal it then attaches to the new runner. The functions that
-//! build and send the request are also used by other commands that start runners, such as `acp` and `init`.
+//! build and send the request are also used by other commands that start runners, such as `acp`.
 
 mod dry_run;
 mod file;

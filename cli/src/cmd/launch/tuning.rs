@@ -76,6 +76,7 @@ pub(super) fn project_file_to_proto(file: ProjectFile) -> v1::ProjectFile {
         description,
         model,
         max_tokens,
+        is_missing: false,
     }
 }
 

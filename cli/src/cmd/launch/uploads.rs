@@ -95,7 +95,10 @@ pub(crate) fn project_file(
     });
     match file {
         Err(_) if !god.is_empty() => Ok(None),
-        file => Ok(Some(tuning::project_file_to_proto(file?))),
+        file => {
+            let is_missing = stratavore_settings::project::is_missing(dir);
+            Ok(Some(v1::ProjectFile { is_missing, ..tuning::project_file_to_proto(file?) }))
+        }
     }
 }
 

@@ -2,16 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use stratavore_adapter::{AgentChoice, CODING_AGENTS};
+use stratavore_adapter::CODING_AGENTS;
 use stratavore_proto::v1::{
-    Host, HostState, Isolation, Obstacle, ObstacleKind, ResolveLaunchRequest, ResolveLaunchResponse,
-    SetSecretRequest, StartTaskRequest,
+    Host, HostState, Obstacle, ObstacleKind, ResolveLaunchRequest, ResolveLaunchResponse, SetSecretRequest,
+    StartTaskRequest,
 };
 
 use crate::app::App;
 use crate::args::isolation;
 use crate::check::Check;
-use crate::cmd::launch::LaunchArgs;
 use crate::cmd::{doctor, secrets};
 use crate::context::{self, LOCAL};
 use crate::errors::{Exit, Failure, Result};
@@ -92,26 +91,6 @@ pub(crate) async fn check_task(app: &App, request: &StartTaskRequest) -> Result<
         check(app, &ResolveLaunchRequest { agent: agent.clone(), ..question_about(request) }).await?;
     }
     Ok(())
-}
-
-/// Gives a launch of `init` the settings of a sandboxed task, or fails with its obstacles.
-pub(crate) async fn complete(app: &App, launch: &mut LaunchArgs) -> Result<()> {
-    let mut request = ResolveLaunchRequest {
-        project: launch.project.clone(),
-        agent: launch.session.agent.map(AgentChoice::name).unwrap_or_default().into(),
-        isolation: isolation::to_proto(launch.isolation.isolation),
-        ..Default::default()
-    };
-    let mut resolved = resolve(app, &request).await?;
-    // A draft is tried in a sandbox even if the project's tasks get none.
-    if !isolation::is_sandboxed(resolved.isolation()) {
-        request.set_isolation(Isolation::Sandbox);
-        resolved = resolve(app, &request).await?;
-    }
-    launch.session.agent = AgentChoice::parse(&resolved.agent);
-    launch.isolation.isolation = isolation::from_proto(resolved.isolation());
-    launch.isolation.unattended = resolved.unattended;
-    check(app, &request).await
 }
 
 /// Names all obstacles at once, so that nobody finds them one by one.

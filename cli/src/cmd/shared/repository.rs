@@ -195,7 +195,7 @@ impl Addresses {
 }
 
 /// People clone with ssh what the cluster fetches with HTTPS.
-fn without_protocol(url: &str) -> String {
+pub(crate) fn without_protocol(url: &str) -> String {
     let address = url.split_once("://").map_or(url, |(_, rest)| rest);
     let address = address.split_once('@').map_or(address, |(_, rest)| rest);
     let address = address.trim_end_matches('/').trim_end_matches(".git");

@@ -35,6 +35,8 @@ pub enum Action {
     /// Compare the attempts.
     Attempts,
     Choose,
+    /// Start another setup task.
+    SetUp,
 }
 
 impl Action {
@@ -68,6 +70,7 @@ impl Action {
             Self::Unpause => "unpause",
             Self::Attempts => "attempts",
             Self::Choose => "choose",
+            Self::SetUp => "set_up",
         }
     }
 
@@ -103,6 +106,7 @@ impl Action {
             Self::Unpause => format!("unpause {name}"),
             Self::Attempts => format!("sessions attempts {name}"),
             Self::Choose => format!("sessions choose {name}"),
+            Self::SetUp => "init".into(),
         };
         format!("stratavore {arguments}")
     }

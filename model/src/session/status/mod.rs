@@ -7,6 +7,7 @@ mod proof;
 mod proof_tests;
 mod reason;
 mod relatives;
+mod setup;
 #[cfg(test)]
 mod tests;
 mod wait;
@@ -20,7 +21,7 @@ use super::checks::{CheckReport, Doubt};
 use super::result::{Outcome, TaskResult};
 use super::run::Purpose;
 use super::{SessionRecord, SessionState};
-use crate::forge::{ContributionRecord, ContributionState};
+use crate::forge::{ContributionRecord, ContributionState, LeftOut};
 use crate::inbox::concern::Concern;
 use crate::runner::lifecycle::{CLOSED_WHILE_LOST, KILLED, MAX_RUNTIME};
 use crate::spending::{self, Budget};
@@ -209,10 +210,29 @@ impl SessionRecord {
     /// For a session that has ended, or is between the turns of a chat.
     fn after_run<'a>(&'a self, state: &'a State) -> Status<'a> {
         let pull = state.contribution_of(self);
-        let pull_state = pull.map(|pull| pull.status.state);
-        if pull_state == Some(ContributionState::Merged) {
-            return Status::new(Stage::Done, Reason::Merged, Vec::new());
+        if let Some(status) = self.after_setup(state).filter(|_| pull.is_none()) {
+            return status;
         }
+        let Some(merged) = pull.filter(|pull| pull.status.state == ContributionState::Merged) else {
+            return self.after_result(state, pull);
+        };
+        let done = Status::new(Stage::Done, Reason::Merged, Vec::new());
+        match merged.status.left_out() {
+            None => done,
+            // The merge has stopped the cluster's run that was to publish a person's finished turn.
+            Some(LeftOut::Files) if self.is_woken() => self.after_success(state, None, Reason::Changes),
+            Some(LeftOut::Undecided | LeftOut::Turn | LeftOut::Files | LeftOut::Chat) => {
+                self.after_result(state, None)
+            }
+            Some(LeftOut::Reply) => Some(self.after_result(state, None))
+                .filter(|own| own.stage == Stage::NeedsYou)
+                .unwrap_or(done),
+        }
+    }
+
+    /// `pull` has not been merged.
+    fn after_result<'a>(&'a self, state: &'a State, pull: Option<&'a ContributionRecord>) -> Status<'a> {
+        let pull_state = pull.map(|pull| pull.status.state);
         if let Some(plan) = self.waiting_plan(state) {
             let actions = vec![Action::ReadPlan, Action::Approve(plan), Action::Correct];
             return match pull_state {

@@ -32,6 +32,8 @@ pub enum Reason<'a> {
     /// It has changes, which a person has watched it make.
     Chat,
     NoChanges,
+    /// It is a setup task, and has proven its file.
+    SetUp,
     PullOpen,
     PullReady,
     PullStuck(&'a ContributionRecord),
@@ -86,6 +88,7 @@ impl<'a> Reason<'a> {
             Self::Changes => "changes",
             Self::Chat => "chat",
             Self::NoChanges => "no_changes",
+            Self::SetUp => "set_up",
             Self::PullOpen => "pull_open",
             Self::PullReady => "pull_ready",
             Self::PullStuck(_) => "pull_stuck",

@@ -431,6 +431,41 @@ fn a_pull_request_is_in_the_inbox_only_when_it_is_ready_or_stuck() {
 }
 
 #[test]
+fn g9_a_merge_makes_a_task_done_only_if_nothing_of_its_last_run_is_open() {
+    use crate::forge::LeftOut::{Files, Reply, Turn, Undecided};
+    type End = fn(&mut Farm);
+    let succeeds: End = |farm| farm.end(0, 1, TaskReport::default());
+    let fails: End = |farm| farm.end(1, 1, TaskReport::default());
+    let fails_checks: End = |farm| {
+        farm.end(0, 1, TaskReport::default());
+        farm.resume(None, 10);
+    };
+    for (end, left_out, is_woken, expected) in [
+        (fails, None, false, "done merged -"),
+        (succeeds, Some(Reply), false, "done merged -"),
+        (fails, Some(Reply), false, "needs_you failed continue"),
+        (fails_checks, Some(Reply), false, "needs_you checks_failed continue"),
+        (fails, Some(Undecided), false, "needs_you failed continue"),
+        (fails, Some(Files), false, "needs_you failed continue"),
+        (fails_checks, Some(Turn), false, "needs_you checks_failed continue"),
+        (succeeds, Some(Files), false, "review changes diff"),
+        (fails, Some(Files), true, "review changes diff"),
+    ] {
+        let mut farm = Farm::new(vec![agent("job")]);
+        end(&mut farm);
+        farm.add_pull(ContributionState::Merged);
+        farm.edit_spec("job", |spec| {
+            spec.session.as_mut().unwrap().publishing.as_mut().unwrap().woken = is_woken;
+        });
+        let mut pull = farm.lab.state.contribution("p").unwrap().clone();
+        pull.status.detail = left_out.map_or("", |one| one.detail()).into();
+        farm.lab.state.put(pull.into());
+        let status = farm.lab.session_named("job").status(&farm.lab.state);
+        assert_eq!(words(&status), expected, "{left_out:?} {is_woken}");
+    }
+}
+
+#[test]
 fn attempts_ask_for_attention_once() {
     let stages = |farm: &Farm| {
         ["part-1", "part-2", "part-3"].map(|name| {

@@ -24,6 +24,8 @@ const OWN_RETRY_MS_MAX: u64 = 60_000;
 pub enum Wait<'a> {
     /// With the words that name them.
     Predecessors(&'a str),
+    /// With the words that name the setup task.
+    Setup(&'a str),
     /// The project has all the runners that it may have.
     RunnerQuota,
     Quota(Excess),
@@ -105,6 +107,7 @@ impl Wait<'_> {
     pub const fn kind(&self) -> &'static str {
         match self {
             Self::Predecessors(_) => "predecessors",
+            Self::Setup(_) => "setup",
             Self::RunnerQuota | Self::Quota(_) => "quota",
             Self::Host => "waiting_for_host",
             Self::RestartDelay { .. } => "restart_delay",
@@ -215,7 +218,9 @@ impl RunnerRecord {
     }
 
     fn wait_in_queue<'a>(&'a self, state: &'a State) -> Wait<'a> {
-        if self.run_details.awaits_predecessors {
+        if crate::session::session_of_runner(state, self).is_some_and(|task| task.awaits_setup(state)) {
+            Wait::Setup(&self.reason)
+        } else if self.run_details.awaits_predecessors {
             Wait::Predecessors(&self.reason)
         } else if !self.admitted {
             Wait::RunnerQuota

@@ -53,6 +53,7 @@ pub(super) fn project_row() -> Row {
         tells_overlaps: true,
         gathers_evidence: true,
         unsandboxed_tasks: true,
+        setup: Some(super::setup::project_setup()),
         needs_test_reports: true,
         needs_check_port: true,
         needs_services: true,

@@ -113,6 +113,15 @@ impl Client {
         Client { session, cwd, conversation_id: id, ..Client::default() }
     }
 
+    /// The parameters of [`PROMPT_METHOD`].
+    pub(super) fn prompt(&self, message: &str, images: &[Image]) -> Value {
+        let images = images
+            .iter()
+            .map(|image| ContentBlock::Image(ImageContent::new(&image.base64, image.media_type)));
+        let conversation = self.conversation_id.clone().unwrap_or_default();
+        json!(PromptRequest::new(conversation, images.chain([message.into()]).collect()))
+    }
+
     fn flush_text(&mut self) -> Vec<Effect> {
         record_and_show("agent", &std::mem::take(&mut self.buffered_text))
     }
@@ -238,16 +247,10 @@ impl Dialogue for Client {
     }
 
     fn send_message(&mut self, message: &str, images: &[Image]) -> Vec<Effect> {
-        let images = images
-            .iter()
-            .map(|image| ContentBlock::Image(ImageContent::new(&image.base64, image.media_type)));
-        let request = PromptRequest::new(
-            self.conversation_id.clone().unwrap_or_default(),
-            images.chain([message.into()]).collect(),
-        );
         vec![
             record(json!({"type": "person", "text": message})),
-            Effect::rpc_request(PROMPT_METHOD, &json!(request)),
+            Effect::rpc_request(PROMPT_METHOD, &self.prompt(message, images)),
+            Effect::Busy(crate::Activity::Working),
         ]
     }
 

@@ -48,6 +48,19 @@ pub(super) struct OpenCode {
     polls_left: u8,
     /// How often OpenCode has summarised the conversation since the model last answered.
     futile_summaries: u32,
+    /// The ids and texts of the corrections that have not been copied yet.
+    corrections: Vec<(String, String)>,
+    /// How many prompts have no response yet. A correction is one more prompt, which OpenCode adds to the running turn.
+    open_prompts: u32,
+    /// The first error among the responses of this turn.
+    error: Value,
+}
+
+/// Begins the JSON-RPC id of a correction.
+const CORRECTION_PREFIX: &str = "correction-";
+
+fn hear((id, text): (String, String)) -> [Effect; 2] {
+    [record(json!({"type": "person", "text": text})), Effect::Heard(id)]
 }
 
 /// Adds the server's port and password to `launch`, which holds the arguments and environment that OpenCode will be started
@@ -114,6 +127,9 @@ pub(super) fn prepare(
         counted_tokens: None,
         polls_left: 0,
         futile_summaries: 0,
+        corrections: Vec::new(),
+        open_prompts: 0,
+        error: Value::Null,
     })
 }
 
@@ -177,6 +193,13 @@ impl OpenCode {
         {
             new = earlier;
         }
+        // A correction is stored behind the response whose tool is still running.
+        let is_open = |message: &Value| {
+            message["info"]["role"] == "assistant" && message["info"]["time"]["completed"].is_null()
+        };
+        if let Some(at) = new.iter().position(is_open).filter(|_| in_turn) {
+            new = &new[..at];
+        }
         if in_turn && new.is_empty() {
             return Ok(Vec::new());
         }
@@ -208,6 +231,13 @@ impl OpenCode {
             self.last_copied_id = message["info"]["id"].clone();
             effects.extend(message["info"].get("error").map(Symptom::from_opencode).map(Effect::Diagnose));
             effects.push(record(json!({"type": "opencode", "info": info, "message": message})));
+            let is_this = |(_, text): &(String, String)| {
+                message["info"]["role"] == "user"
+                    && message["parts"].list().iter().any(|part| part["text"].text().trim() == text.trim())
+            };
+            if let Some(at) = self.corrections.iter().position(is_this) {
+                effects.extend(hear(self.corrections.remove(at)));
+            }
         }
         if let Some(before) = self.counted_tokens.replace(total).filter(|before| *before != total) {
             effects.push(record(json!({"type": "usage", "tokens": add_increase([0; 4], before, total)})));
@@ -230,8 +260,18 @@ impl Dialogue for OpenCode {
         };
         self.polls_left = 30;
         self.futile_summaries = 0;
+        self.open_prompts = 1;
         effects.extend(self.client.send_message(message, images));
         effects
+    }
+
+    fn correct(&mut self, id: &str, message: &str, images: &[Image]) -> Option<Vec<Effect>> {
+        self.corrections.push((id.into(), message.into()));
+        self.open_prompts += 1;
+        let (id, params) = (format!("{CORRECTION_PREFIX}{id}"), self.client.prompt(message, images));
+        Some(vec![Effect::send(
+            &json!({"jsonrpc": "2.0", "id": id, "method": PROMPT_METHOD, "params": params}),
+        )])
     }
 
     fn takes(&self, image: &Image) -> bool {
@@ -256,19 +296,31 @@ impl Dialogue for OpenCode {
         self.polls_left = self.polls_left.max(4);
         // The client uses each request's method name as its id. So a line with the id `PROMPT_METHOD` is the response to the
         // prompt, which ends the turn. All other lines are simply passed to the client.
-        if line["id"] != PROMPT_METHOD {
+        if line["id"] != PROMPT_METHOD && !line["id"].text().starts_with(CORRECTION_PREFIX) {
             return self.client.on_output(line);
+        }
+        if self.error.is_null() {
+            self.error = line["error"].clone();
+        }
+        self.open_prompts = self.open_prompts.saturating_sub(1);
+        if self.open_prompts > 0 {
+            return Vec::new();
         }
         // The messages are copied before this line is passed on, because the end of a turn causes the session to be saved.
         let mut effects = self.copy_new_messages(false).unwrap_or_else(|error| {
-            record_and_show("note", &format!("OpenCode did not export this turn: {error}. Until another turn ends, a resume will omit it."))
+            let note = format!(
+                "OpenCode did not export this turn: {error}. Until another turn ends, a resume will omit it."
+            );
+            self.corrections.drain(..).flat_map(hear).chain(record_and_show("note", &note)).collect()
         });
+        self.corrections.clear();
+        let error = self.error.take();
         // Only the stop reason is passed on. ACP's token counts are left out, because the tokens have been recorded above.
         let result = json!({"stopReason": line["result"]["stopReason"]});
         let error = if self.futile_summaries >= FUTILE_SUMMARIES_MAX {
             json!({"message": CONTEXT_TOO_SMALL})
         } else {
-            line["error"].clone()
+            error
         };
         effects
             .extend(self.client.on_output(&json!({"id": PROMPT_METHOD, "result": result, "error": error})));

@@ -3,6 +3,8 @@
 //!
 //! [`Effect::Ready`] signals that Claude Code can take the next message, and carries the error of the last turn if there was one.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 
 use super::permission_requests::{self, MULTIPLE_CHOICE_TOOL};
@@ -23,6 +25,37 @@ pub(super) struct StreamJsonDialogue {
     error: Option<String>,
     /// Why a hook has kept this turn's message from the model. The `result` line calls that a success.
     blocked: Option<String>,
+    /// Whether this version says what becomes of a message that is sent during a turn, and can give it back.
+    takes_corrections: bool,
+    /// The ids of the corrections that Claude Code has queued, by the UUIDs that it knows them by.
+    queued: BTreeMap<String, String>,
+    /// Claude Code has become idle before it has read a correction, with which it will go on by itself.
+    is_idle_withheld: bool,
+}
+
+const CORRECTION_CAPABILITIES: [&str; 2] = ["msg_lifecycle_v1", "interrupt_cancel_queued_v1"];
+
+impl StreamJsonDialogue {
+    fn on_lifecycle(&mut self, line: &Value) -> Vec<Effect> {
+        let state = line["state"].text();
+        if state == "queued" {
+            return Vec::new();
+        }
+        match self.queued.remove(line["command_uuid"].text()) {
+            Some(id) if matches!(state, "started" | "completed") => vec![Effect::Heard(id)],
+            Some(_) if self.queued.is_empty() && std::mem::take(&mut self.is_idle_withheld) => {
+                vec![Effect::Ready(self.error.take())]
+            }
+            _ => Vec::new(),
+        }
+    }
+}
+
+fn new_uuid() -> Option<String> {
+    let mut random = [0; 16];
+    getrandom::fill(&mut random).ok()?;
+    let hex = data_encoding::HEXLOWER.encode(&random);
+    Some(format!("{}-{}-4{}-8{}-{}", &hex[..8], &hex[8..12], &hex[13..16], &hex[17..20], &hex[20..]))
 }
 
 impl Dialogue for StreamJsonDialogue {
@@ -43,8 +76,20 @@ impl Dialogue for StreamJsonDialogue {
         vec![Effect::send(&json!({"type": "user", "message": {"role": "user", "content": content}}))]
     }
 
+    /// Claude Code adds it to the next result of a tool. If the turn ends first, it begins another without becoming idle.
+    fn correct(&mut self, id: &str, message: &str, images: &[Image]) -> Option<Vec<Effect>> {
+        let uuid = new_uuid().filter(|_| self.takes_corrections && self.awaits_idle_report)?;
+        let content = if images.is_empty() { message.into() } else { content_blocks(images, &[message]) };
+        let line = json!({"type": "user", "uuid": uuid, "message": {"role": "user", "content": content}});
+        self.queued.insert(uuid, id.into());
+        Some(vec![Effect::send(&line)])
+    }
+
     fn interrupt(&mut self) -> Vec<Effect> {
-        let request = json!({"subtype": "interrupt"});
+        let mut request = json!({"subtype": "interrupt"});
+        if !self.queued.is_empty() {
+            request["cancel_queued"] = true.into();
+        }
         vec![Effect::send(&json!({"type": "control_request", "request_id": "interrupt", "request": request}))]
     }
 
@@ -54,16 +99,20 @@ impl Dialogue for StreamJsonDialogue {
             ("control_request", _) => vec![handle_control_request(line)],
             // Claude Code no longer needs the answer to an earlier `control_request`, so the question to the user is withdrawn.
             ("control_cancel_request", _) => vec![Effect::Withdraw(line["request_id"].clone())],
+            ("command_lifecycle", _) => self.on_lifecycle(line),
             ("system", "init") => {
+                let has = |name: &&str| line["capabilities"].list().iter().any(|own| own == *name);
+                self.takes_corrections = CORRECTION_CAPABILITIES.iter().all(has);
                 Vec::from_iter(line["session_id"].as_identifier().map(Effect::SetConversationId))
             }
             ("system", "session_state_changed") if line["state"] != "idle" => {
-                self.awaits_idle_report = true;
+                (self.awaits_idle_report, self.is_idle_withheld) = (true, false);
                 vec![Effect::Busy(Activity::Working)]
             }
             // The new state is `idle`. This ends the turn only if Claude Code had reported being busy.
             ("system", "session_state_changed") if std::mem::take(&mut self.awaits_idle_report) => {
-                vec![Effect::Ready(self.error.take())]
+                self.is_idle_withheld = !self.queued.is_empty();
+                Vec::from_iter((!self.is_idle_withheld).then(|| Effect::Ready(self.error.take())))
             }
             // A request to the language model has failed, and Claude Code waits before it tries again.
             ("system", "api_retry") => {

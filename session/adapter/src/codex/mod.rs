@@ -3,6 +3,7 @@
 //! Stratavore *manages* a Codex command by storing its conversation, so that the conversation can be resumed on any host. An
 //! unmanaged command is simply run.
 
+pub(crate) mod corrections;
 mod exec;
 mod plan;
 mod provider;

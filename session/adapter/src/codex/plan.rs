@@ -87,7 +87,8 @@ fn add_task_arguments(start: &Start, host: &Host, mut user_args: Arguments, laun
     launch.no_stdin = prompt_argument.is_some();
     launch.add_arguments([prompt_argument.as_deref().unwrap_or("-")]);
     if !wants_json_output {
-        launch.dialogue = Some(Box::new(ExecDialogue { images }));
+        let corrections = super::corrections::Corrections::new(&start.dir);
+        launch.dialogue = Some(Box::new(ExecDialogue { images, corrections }));
     }
 }
 
@@ -230,7 +231,7 @@ struct Hook {
 /// The hooks that Stratavore installs. `Stop` is the event at the end of Codex's reply.
 ///
 /// A chat needs no hooks for questions that block Codex, because `codex app-server` sends those as JSON-RPC calls.
-const HOOKS: [Hook; 4] = [
+const HOOKS: [Hook; 5] = [
     Hook {
         event: "PermissionRequest",
         trust_key: "permission_request",
@@ -251,6 +252,14 @@ const HOOKS: [Hook; 4] = [
         tool: Some("request_user_input_async"),
         in_background: true,
         modes: &[Mode::Terminal, Mode::Chat],
+    },
+    // For corrections.
+    Hook {
+        event: "PostToolUse",
+        trust_key: "post_tool_use",
+        tool: None,
+        in_background: false,
+        modes: &[Mode::Task],
     },
     Hook { event: "Stop", trust_key: "stop", tool: None, in_background: true, modes: &[Mode::Terminal] },
 ];

@@ -14,6 +14,7 @@ use crate::transcript_text::{self, LenientJson};
 use crate::{Activity, questions};
 
 const MULTIPLE_CHOICE_METHOD: &str = "item/tool/requestUserInput";
+const TERMINATE_METHOD: &str = "thread/backgroundTerminals/terminate";
 const EXTRA_PERMISSIONS_METHOD: &str = "item/permissions/requestApproval";
 
 /// The client's side of the exchange with `codex app-server`.
@@ -27,6 +28,8 @@ pub(super) struct AppServerDialogue {
     /// The item that started last. When Codex asks for approval of an edit, its request does not name the files, so they are
     /// taken from this item.
     last_started_item: Value,
+    /// The process ids of this turn's commands that have not ended. An interrupt would leave them running.
+    running: Vec<Value>,
 }
 
 impl AppServerDialogue {
@@ -37,6 +40,7 @@ impl AppServerDialogue {
             in_turn: false,
             turn_id: Value::Null,
             last_started_item: Value::Null,
+            running: Vec::new(),
         }
     }
 
@@ -66,8 +70,8 @@ impl AppServerDialogue {
                     .collect()
             }
             // Other successful responses need no action. A failed interrupt is ignored too, because the turn might have ended
-            // just before the interrupt arrived.
-            (_, None) | ("turn/interrupt", _) => Vec::new(),
+            // just before the interrupt arrived. A correction that is too late gets a turn of its own.
+            (_, None) | ("turn/interrupt" | "turn/steer" | TERMINATE_METHOD, _) => Vec::new(),
             ("turn/start" | "thread/compact/start", error) => vec![Effect::Ready(error)],
             (_, Some(error)) => vec![Effect::Abort(format!("Codex cannot open the conversation: {error}"))],
         }
@@ -116,6 +120,18 @@ impl AppServerDialogue {
     fn on_notification(&mut self, method: &str, params: &Value) -> Vec<Effect> {
         // Any other thread belongs to a sub-agent, a helper that Codex has started.
         let is_main_thread = params["threadId"].as_str() == self.thread_id.as_deref();
+        let item = &params["item"];
+        match (method, item["clientId"].as_str()) {
+            ("item/completed", Some(id)) if item["type"] == "userMessage" => {
+                return vec![Effect::Heard(id.into())];
+            }
+            ("item/completed", _) => self.running.retain(|id| *id != item["processId"]),
+            ("item/started", _) if item["processId"].is_string() => {
+                self.running.push(item["processId"].clone())
+            }
+            ("turn/started", _) if is_main_thread => self.running.clear(),
+            _ => {}
+        }
         let entry = match method {
             // Codex no longer needs the answer to a question that it asked.
             "serverRequest/resolved" => return vec![Effect::Withdraw(params["requestId"].clone())],
@@ -173,11 +189,21 @@ fn extract_script(command: &str) -> Option<String> {
     (quote.is_none() && ["bash", "sh", "zsh"].contains(&shell)).then_some(script)
 }
 
+fn input_of(text: &str, images: &[Image]) -> Value {
+    let images =
+        images.iter().map(|image| json!({"type": "localImage", "path": image.path.to_string_lossy()}));
+    Value::from_iter(images.chain([json!({"type": "text", "text": text})]))
+}
+
 impl Dialogue for AppServerDialogue {
     fn begin(&mut self) -> Vec<Effect> {
         vec![Effect::rpc_request(
             "initialize",
-            &json!({"clientInfo": {"name": "stratavore", "version": env!("CARGO_PKG_VERSION")}}),
+            &json!({
+                "clientInfo": {"name": "stratavore", "version": env!("CARGO_PKG_VERSION")},
+                // For `TERMINATE_METHOD`.
+                "capabilities": {"experimentalApi": true},
+            }),
         )]
     }
 
@@ -191,18 +217,33 @@ impl Dialogue for AppServerDialogue {
                 vec![Effect::note("A new conversation begins."), self.open_thread()]
             }
             text => {
-                let images = images
-                    .iter()
-                    .map(|image| json!({"type": "localImage", "path": image.path.to_string_lossy()}));
-                let input = Value::from_iter(images.chain([json!({"type": "text", "text": text})]));
+                let input = input_of(text, images);
                 vec![Effect::rpc_request("turn/start", &json!({"threadId": self.thread_id, "input": input}))]
             }
         }
     }
 
+    fn correct(&mut self, id: &str, message: &str, images: &[Image]) -> Option<Vec<Effect>> {
+        let params = json!({
+            "threadId": self.thread_id, "expectedTurnId": self.turn_id,
+            "clientUserMessageId": id, "input": input_of(message, images),
+        });
+        self.in_turn.then(|| vec![Effect::rpc_request("turn/steer", &params)])
+    }
+
     fn interrupt(&mut self) -> Vec<Effect> {
+        if !self.in_turn {
+            return Vec::new();
+        }
         let params = json!({"threadId": self.thread_id, "turnId": self.turn_id});
-        Vec::from_iter(self.in_turn.then(|| Effect::rpc_request("turn/interrupt", &params)))
+        let mut effects = vec![Effect::rpc_request("turn/interrupt", &params)];
+        for id in self.running.drain(..) {
+            effects.push(Effect::rpc_request(
+                TERMINATE_METHOD,
+                &json!({"threadId": self.thread_id, "processId": id}),
+            ));
+        }
+        effects
     }
 
     fn on_output(&mut self, line: &Value) -> Vec<Effect> {

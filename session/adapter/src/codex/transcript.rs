@@ -63,6 +63,9 @@ pub(super) fn apply_line(thread: &mut Thread, line: &Value) -> Vec<TranscriptEnt
             let is_aborted = last_line == "aborted" || last_line.starts_with("aborted by user");
             thread.call_events.push(if is_aborted { CallEvent::aborted(id) } else { CallEvent::ended(id) });
         }
+        ("response_item", "message") if payload["role"] == "developer" => {
+            entries.extend(super::corrections::words_in(&payload.content_text()).map(TranscriptEntry::person))
+        }
         // A task is Codex's term for a turn.
         ("event_msg", "task_started") => thread.begin_turn(),
         ("event_msg", "task_complete") => {

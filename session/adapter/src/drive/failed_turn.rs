@@ -57,7 +57,7 @@ impl Driver<'_> {
                 self.start,
                 TranscriptEntry::note(&format!("The program crashed ({exit}), and is started again.")),
             );
-            self.user_input.mail.queue.end_turn();
+            self.user_input.mail.queue.end_turn(self.start.mode);
             self.questions.clear();
         }
         self.user_input.retries.time_left().is_some()

@@ -8,6 +8,7 @@
 
 mod asking;
 mod background;
+mod corrections;
 mod failed_turn;
 mod lines;
 pub(crate) mod terminal;
@@ -21,6 +22,7 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use self::failed_turn::FailedTurn;
@@ -69,7 +71,7 @@ impl UserInput {
             for line in self.lines.read(&stdin) {
                 match ChatCommand::decode(&line) {
                     None => self.push(start, line),
-                    Some(Ok(ChatCommand::Say(text))) => self.push(start, text),
+                    Some(Ok(ChatCommand::Say(text) | ChatCommand::Interrupt(text))) => self.push(start, text),
                     Some(_) => {}
                 }
             }
@@ -77,7 +79,11 @@ impl UserInput {
     }
 
     fn push(&mut self, start: &Start, text: String) {
-        if let Err(error) = self.mail.push_typed(text) {
+        self.push_as(start, text, false);
+    }
+
+    fn push_as(&mut self, start: &Start, text: String, interrupts: bool) {
+        if let Err(error) = self.mail.push_typed(text, interrupts) {
             print(
                 start,
                 TranscriptEntry::note(&format!(
@@ -111,10 +117,15 @@ struct Driver<'a> {
     has_sent_message: bool,
     /// Whether the current turn is being cancelled. Programs end such a turn with an error, which is then ignored.
     is_cancelling: bool,
+    was_cancelled: bool,
     /// Whether the last message has been sent. The program's stdin is then closed once `unsent` is empty.
     is_closing: bool,
     background: Background,
     failed_turn: FailedTurn,
+    progress: corrections::Progress,
+    pid: Pid,
+    /// The program has been sent SIGINT, so its exit status means nothing.
+    is_signalled: bool,
 }
 
 /// Runs the program to its end, and returns the exit code. The program stays in our process group, so that signals to the
@@ -142,15 +153,24 @@ pub(crate) fn drive(
         is_ready: false,
         has_sent_message: false,
         is_cancelling: false,
+        was_cancelled: false,
         is_closing: false,
         background: Background::default(),
         failed_turn: FailedTurn::default(),
+        progress: corrections::Progress::default(),
+        pid: Pid::from_child(&child),
+        is_signalled: false,
     };
     let exited_by_itself = driver.run_event_loop(&mut child);
     child.kill().ok();
     let exit = child.wait()?;
     // A signal gives 128 plus its number, as in a shell. If the program had to be killed here, its exit status is ignored.
     let exited_by_itself = exited_by_itself?;
+    if driver.is_signalled {
+        driver.apply(vec![Effect::Ready(None)]);
+        driver.save_status();
+        return Ok(0);
+    }
     if driver.will_retry_after_exit(exit) {
         driver.save_status();
         return Ok(1);
@@ -285,10 +305,8 @@ impl Driver<'_> {
     fn on_chat_command(&mut self, command: serde_json::Result<ChatCommand>) {
         match command {
             Ok(ChatCommand::Say(message)) => self.user_input.push(self.start, message),
-            Ok(ChatCommand::Cancel) if self.has_sent_message && !self.is_ready => {
-                self.is_cancelling = true;
-                self.step_dialogue(|dialogue| dialogue.interrupt());
-            }
+            Ok(ChatCommand::Interrupt(message)) => self.user_input.push_as(self.start, message, true),
+            Ok(ChatCommand::Cancel) if self.has_sent_message && !self.is_ready => self.interrupt(),
             Ok(ChatCommand::Cancel) => {}
             Err(_) => {
                 print(self.start, TranscriptEntry::note("A message arrived incomplete and was dropped."))
@@ -355,7 +373,10 @@ impl Driver<'_> {
                 self.show_question_part();
             }
         }
-        if !self.is_ready || self.is_closing || self.current_question_part().is_some() {
+        if !self.is_ready {
+            return self.send_corrections();
+        }
+        if self.is_closing || self.current_question_part().is_some() {
             return;
         }
         if self.user_input.retries.time_left().is_some_and(|left| !left.is_zero()) {
@@ -370,7 +391,12 @@ impl Driver<'_> {
             self.is_closing = true;
             return;
         }
-        if let Some(message) = self.first_message.take().or_else(|| mail.queue.take(self.start.mode)) {
+        // The caller merges a push between two runs of the program, which must not end with an interrupted turn.
+        let is_merge_due =
+            mail.stays_open && self.has_sent_message && !self.was_cancelled && mail.queue.has_push();
+        let next = || if is_merge_due { None } else { mail.queue.take(self.start.mode) };
+        if let Some(message) = self.first_message.take().or_else(next) {
+            self.was_cancelled = false;
             let mut attached = images::load_all(&self.start.dir, &message);
             attached.retain(|image| self.dialogue.takes(image));
             let message = mail.queue.begin_turn(images::with_omissions(message, &attached));
@@ -383,6 +409,7 @@ impl Driver<'_> {
                 Some(notice) => dialogue.send_command(&message, notice, &attached),
                 None => dialogue.send_message(&message, &attached),
             });
+            self.send_corrections();
         } else if is_task && self.background.is_awaited() {
             mail.ask(false);
             self.background.announce().iter().for_each(|text| print(self.start, TranscriptEntry::note(text)));
@@ -420,8 +447,9 @@ impl Driver<'_> {
         for effect in effects {
             let shown_question_id = self.questions.front().map(|question| question.id.clone());
             if matches!(effect, Effect::Ready(_)) {
-                self.user_input.mail.queue.end_turn();
+                self.user_input.mail.queue.end_turn(self.start.mode);
             }
+            self.progress.see(&effect);
             // Text proves no recovery, since a stream can break after it every time.
             let has_recovered = match &effect {
                 Effect::Show(entry) => entry.role == "tool" && self.user_input.retries.time_left().is_none(),
@@ -461,6 +489,8 @@ impl Driver<'_> {
                 }
                 Effect::Ready(None) => (self.is_ready, self.status.activity) = (true, Activity::Idle),
                 Effect::Ready(Some(error)) => self.end_failed_turn(error),
+                Effect::Heard(id) => self.hear(&id),
+                Effect::Signal => self.is_signalled = kill_process(self.pid, Signal::INT).is_ok(),
                 Effect::Diagnose(symptom) => self.failed_turn.symptom = symptom,
                 Effect::Abort(error) => {
                     self.fail(&error);

@@ -56,6 +56,7 @@ pub fn run_hook(arguments: &[OsString]) {
         }
         // Codex has called its tool for asking questions, and waits for the answers.
         ("PreToolUse", _) => codex::questions::ask_and_wait(&request, dir),
+        ("PostToolUse", _) if mode == Mode::Task.name() => codex::corrections::take(&request, dir),
         // Codex has asked questions without waiting. They are answered later, so the hook prints nothing.
         ("PostToolUse", [program]) => codex::questions::ask_in_background(&request, dir, program).and(None),
         // Codex has finished its work on a message, possibly with a plan for the person to approve.

@@ -1,6 +1,7 @@
 //! What a [`Run`] decides about the program's tool calls.
 
 use stratavore_adapter::gate::Permit;
+use stratavore_adapter::mail::Wants;
 use stratavore_journal::Stop;
 use stratavore_proto::SessionState;
 
@@ -12,8 +13,14 @@ use crate::sessions::core::{Job, Process};
 const DRAIN_SETTLE_MS: u64 = 1000;
 
 impl Run {
-    const fn is_drained(&self) -> bool {
+    pub(super) const fn is_drained(&self) -> bool {
         self.drained_at_ms.is_some()
+    }
+
+    /// Whether a message could only wait for the running turn, or for the model's provider.
+    pub(super) fn takes_only_interrupts(&self) -> bool {
+        self.fetcher.asking.wants == Wants::Urgent
+            || (self.fetcher.is_for_corrections() && self.look.state == SessionState::Throttled)
     }
 
     /// Whether a drain would gain nothing by waiting longer.
@@ -56,6 +63,8 @@ impl Run {
             Process::Ended(Some(exit)) => exit.reason.clone(),
             _ => String::new(),
         };
-        Stop { reason, held_calls, ..Stop::default() }
+        // On a full disk the driver cannot say which messages have had their turn.
+        let unread = if self.has_had_disk_problem { Vec::new() } else { self.fetcher.unread(&self.journal) };
+        Stop { reason, held_calls, unread, ..Stop::default() }
     }
 }

@@ -49,6 +49,9 @@ impl Steward<'_> {
             let invocation = Invocation { command: &check.run, top, dir: &dir, junit: &check.junit };
             let timeout = settings.timeout.unwrap_or(DEFAULT_TIMEOUT);
             let (mut found, _) = checks::run_tests(invocation, &variables, timeout, &self.secrets);
+            if self.obsolete.is_set() {
+                return None;
+            }
             say_outcome(&found);
             found.result.command = label;
             found.check = Some(CheckFacts::default());

@@ -112,6 +112,18 @@ pub(crate) async fn send_message(
     Ok(Turn::started_by(session, message))
 }
 
+/// Ends what a live session is doing, and begins the turn of `message`.
+pub(crate) async fn interrupt(app: &App, session: &Session, message: &str) -> Result<Turn> {
+    let request = ContinueTaskRequest {
+        message: message.into(),
+        interrupt: true,
+        no_queue: true,
+        ..Default::default()
+    };
+    Box::pin(task::send_to_running(app, session, request)).await?;
+    Ok(Turn::started_by(session, message))
+}
+
 /// Resumes a session without a terminal. `message` can be empty.
 pub(crate) async fn resume(app: &App, session: &Session, message: &str, sender: Sender) -> Result<()> {
     let session = session::get_or_adopt(app, &session.id).await?;

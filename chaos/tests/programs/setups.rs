@@ -1,0 +1,206 @@
+//! A project's first task sets the project up, whichever interface it comes from (rule W6).
+
+mod hosts;
+
+use serde_json::{Value, json};
+use stratavore_chaos::eventually::eventually;
+use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::forge::ForgeFarm;
+use stratavore_chaos::rest::Rest;
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
+use stratavore_test_forge::{Kind, TestForge};
+
+use crate::doors::peer::Peer;
+use crate::roles::words;
+
+const WORKFLOW: &str = ".github/workflows/ci.yml";
+const CI: &str = "on: pull_request\njobs:\n  test:\n    steps: [{run: python3 -B -m unittest}]\n";
+const LINT_JOB: &str = "  lint:\n    steps: [{run: sh lint.sh}]\n";
+const TEST: &str = "import unittest\nclass T(unittest.TestCase):\n  def test_price(self): assert open('price').read() == '1\\n'\n";
+const FILES: [(&str, &str); 4] = [
+    (WORKFLOW, CI),
+    ("test_shop.py", TEST),
+    ("price", "1\n"),
+    ("lint.sh", "test -e price && ! test -e BAD\n"),
+];
+const REPAIR: &str = "Repair .stratavore.yaml";
+
+fn start() -> SessionFarm {
+    stratavore_needs::require_programs(&["bwrap", "python3"]);
+    SessionFarm::start(Plan::default().auto_setup(), 1)
+}
+
+/// The laptop has a clone of the application.
+fn laptop_farm() -> SessionFarm {
+    let farm = start();
+    farm.repository();
+    farm.laptop("mkdir -p .github/workflows");
+    for (name, content) in FILES {
+        std::fs::write(farm.work().join(name), content).unwrap();
+    }
+    farm.laptop("git add .; git commit -qm application");
+    farm
+}
+
+fn api(farm: &SessionFarm) -> Rest {
+    Rest::certified(farm, &farm.admin_context(), true)
+}
+
+#[track_caller]
+fn await_setup(api: &Rest, state: &str, task: &str) -> Value {
+    eventually("the project's setup", TIMEOUT, || {
+        let setup = api.get("projects/web/setup").ok();
+        let is_there = setup["state"] == state && setup["task"]["name"] == task;
+        if is_there { Ok(setup) } else { Err(setup["text"].to_string()) }
+    })
+}
+
+fn setup_count(api: &Rest) -> usize {
+    let all = api.get("sessions").ok();
+    all["sessions"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|one| text(one, "name").starts_with("web-setup"))
+        .count()
+}
+
+#[test]
+fn one_run_sets_the_project_up_and_the_setup_follows_ci() {
+    let farm = laptop_farm();
+    let run = |task: &str| farm.cli(&["run", "--project", "web", "--max-cost", "2", task]);
+    let first = run("run: touch new").ok().says(&[
+        "up to $2.00 beside this task",
+        "web-setup: ",
+        "proven and stored",
+    ]);
+    assert!(first.stdout.contains("1 passed") && !first.stdout.contains(".stratavore.yaml"), "{first}");
+    assert!(!first.stderr.contains("will not be tested"), "{first}");
+    assert_eq!(farm.session("web-setup")["stage"], "done");
+
+    let broken = run("run: echo 2 >price").exits(10);
+    assert!(broken.stdout.contains("1 failed") && !broken.stderr.contains("web-setup"), "{broken}");
+
+    // Neither another branch nor an uncommitted edit changes the setup of everybody.
+    let api = api(&farm);
+    std::fs::write(farm.work().join(WORKFLOW), [CI, LINT_JOB].concat()).unwrap();
+    for script in ["true", "git switch -qc feature; git commit -qam lint"] {
+        farm.laptop(script);
+        let stale = run("run: touch new");
+        assert!(stale.stdout.contains("out of date"), "{stale}");
+        assert_eq!(setup_count(&api), 1, "{script}");
+    }
+    farm.laptop("git branch -M main");
+    run("run: touch new");
+    let setup = await_setup(&api, "stored", "web-setup-2");
+    assert!(text(&setup["stored"], "text").contains("sh lint.sh"), "{setup}");
+    let linted = run("run: touch BAD").exits(10);
+    assert!(linted.stdout.contains("sh lint.sh") && !linted.stdout.contains("out of date"), "{linted}");
+
+    farm.laptop("echo 'checks: test -e own' >.stratavore.yaml; git add .; git commit -qm own");
+    run("run: touch own BAD").ok();
+    assert_eq!(setup_count(&api), 2);
+}
+
+#[test]
+fn first_tasks_of_the_web_ui_and_mcp_share_one_setup_within_a_quota_of_one() {
+    let farm = laptop_farm();
+    farm.laptop(&format!("cp -a . {}", farm.disk(0).join("work").display()));
+    farm.cli(&words("new web --max-runners 1")).ok();
+    let api = api(&farm);
+    assert_eq!(api.get("projects/web/setup").ok()["state"], "none");
+    let started =
+        api.post("projects/web/tasks", &json!({"name": "page", "prompt": "run: echo 2 >price"})).ok();
+    assert!(started["notes"].to_string().contains("up to $5.00"), "{started}");
+    assert_eq!(started["tasks"][0]["status_reason"]["kind"], "setup");
+    let mut mcp = Peer::mcp(&mut farm.cli_command(&["mcp", "--project", "web"]));
+    mcp.tool("start_session", json!({"name": "mcp", "prompt": "run: touch new"}));
+
+    for (name, outcome) in [("page", "checks_failed"), ("mcp", "succeeded")] {
+        let task = farm.await_session(name, "a result", |task| task["result"].is_object());
+        assert_eq!(task["result"]["outcome"], outcome, "{task}");
+        assert!(task["result"].to_string().contains("unittest"), "{task}");
+    }
+    assert_eq!(setup_count(&api), 1);
+
+    assert_eq!(api.post("projects/web/setup", &json!({})).ok()["is_joined"], false);
+    await_setup(&api, "stored", "web-setup-2");
+}
+
+#[test]
+fn after_a_failed_setup_tasks_run_untested_until_somebody_asks_again() {
+    let farm = laptop_farm();
+    farm.laptop(
+        "echo 'import made' >>test_shop.py; echo made.py >.gitignore; git add .; git commit -qm generated",
+    );
+    farm.stub.teach(REPAIR, "say: I cannot.");
+    let run = || farm.cli(&["run", "--project", "web", "run: touch new"]).ok();
+    let first = run().says(&["web-setup: failed"]);
+    assert!(
+        first.stdout.contains("it is untested, because web-setup could not set the project up"),
+        "{first}"
+    );
+    assert_eq!(farm.session("web-setup")["stage"], "needs_you");
+    run().says(&["will be untested", "stratavore init"]);
+    let api = api(&farm);
+    assert_eq!(setup_count(&api), 1);
+    await_setup(&api, "failed", "web-setup");
+
+    farm.stub.teach(REPAIR, r"run: printf 'workspace: {setup: touch made.py}\nchecks: python3 -B -m unittest\n' >.stratavore.yaml");
+    farm.cli(&words("init --project web --yes")).ok();
+    farm.laptop("rm .stratavore.yaml");
+    let tested = run();
+    assert!(tested.stdout.contains("1 passed"), "{tested}");
+}
+
+#[test]
+fn a_project_without_tests_says_so_once() {
+    let farm = start();
+    farm.repository();
+    farm.stub.teach(REPAIR, "say: There is nothing to run.");
+    let run = || farm.cli(&["run", "--project", "web", "run: touch new"]).ok();
+    run().says(&["no tests were found"]);
+    let second = run();
+    assert!(!second.stderr.contains("setup") && !second.stderr.contains("warning"), "{second}");
+}
+
+#[test]
+fn a_label_sets_the_project_up_and_the_file_is_offered_as_a_pull_request() {
+    let farm = ForgeFarm::start(start(), TestForge::start(Kind::Gitea), &FILES);
+    let (_, session) = farm.assign("Add a note", "run: touch note ;; say: Added.");
+    let pull = farm.await_ready(&session);
+    assert!(pull.body.contains("unittest") && !pull.body.contains("No checks"), "{}", pull.body);
+    assert_eq!(farm.repo.file(&pull.branch, ".stratavore.yaml"), None);
+    let api = api(&farm);
+    assert_eq!(api.get("sessions/web-setup").ok()["session"]["spec"]["session"]["guarded"], true);
+
+    let offer = farm.await_ready("web-setup");
+    assert!(farm.repo.file(&offer.branch, ".stratavore.yaml").unwrap().contains("unittest"));
+    farm.repo.merge("writer", offer.number);
+    await_setup(&api, "committed", "web-setup");
+
+    farm.repo.commit("writer", "main", "Lint", &[(WORKFLOW, &[CI, LINT_JOB].concat())]);
+    farm.assign("Add another", "run: touch another ;; say: Added.");
+    let update = farm.await_ready("web-setup-2");
+    assert!(farm.repo.file(&update.branch, ".stratavore.yaml").unwrap().contains("sh lint.sh"));
+    assert!(!farm.has_model_read(REPAIR));
+}
+
+#[test]
+fn init_sets_a_project_up_from_its_url_without_a_checkout() {
+    let farm = laptop_farm();
+    let url = format!("file://{}", farm.path("shop.git").display());
+    farm.laptop(&format!("git clone -q --bare . {}; rm -rf .git", farm.path("shop.git").display()));
+    farm.cli(&["init", &url, "--dry-run"]).refused(2, &["needs a checkout"]);
+    let ran = farm.cli(&["init", &url]).ok().says(&["created project shop", "1 passed"]);
+    assert!(ran.stdout.contains("stored with the project shop"), "{ran}");
+    for line in [&["init", &url][..], &["init", "--project", "shop"]] {
+        let ran = farm.cli(line).ok();
+        assert!(ran.stdout.contains("stored with") && !ran.stderr.contains("created"), "{ran}");
+    }
+    farm.cli(&["init", &url.replace("shop.git", "other/shop.git")])
+        .refused(2, &["does not fetch this repository"]);
+    assert!(!farm.work().join(".stratavore.yaml").exists());
+    let broken = farm.cli(&["run", "--project", "shop", "run: echo 2 >price"]).exits(10);
+    assert!(broken.stdout.contains("1 failed"), "{broken}");
+}
