@@ -1,0 +1,1 @@
+var e=e=>e?.change?.checks===`outdated`,t=t=>e(t)?void 0:t?.change?.report,n=(e,t)=>e?.next.some(e=>e.kind===t)??!1,r=e=>e.status_reason?.kind===`key`,i=({spec:e,summary:t})=>e?.session?.mode===`task`||t?.task?{}:{interactive:{}},a=e=>`#/projects/${e}?edit=1`;export{r as a,e as i,t as n,a as o,i as r,n as t};

@@ -1,1 +1,0 @@
-import{Kt as e}from"./index-QTg7vt7k.js";var t=e({id:``,notes:[]});export{t};
