@@ -86,6 +86,8 @@ export interface Answers {
   SetSecret: SetSecretResponse;
   SetProvider: SetProviderResponse;
   RemoveProvider: RemoveProviderResponse;
+  GetSetup: ProjectSetup;
+  StartSetup: StartSetupResponse;
   StartTask: StartTaskResponse;
   ContinueTask: ContinueTaskResponse;
   ArchiveSession: ArchiveSessionResponse;
@@ -119,6 +121,20 @@ export interface Answers {
   RemoveSchedule: RemoveScheduleResponse;
   ResolveLaunch: ResolveLaunchResponse;
   UpdateProject: UpdateProjectResponse;
+  ListDestinations: ListDestinationsResponse;
+  SetBudget: ListBudgetsResponse;
+  ResetBudget: ListBudgetsResponse;
+  SetQuota: SetQuotaResponse;
+  SetHostCordon: SetHostCordonResponse;
+  DrainHost: DrainHostResponse;
+  DeclareHostDead: DeclareHostDeadResponse;
+  RemoveHost: RemoveHostResponse;
+  CreateToken: CreateTokenResponse;
+  SetRoles: SetRolesResponse;
+  RemoveUser: RemoveUserResponse;
+  RemoveProject: RemoveProjectResponse;
+  ConnectForge: ConnectForgeResponse;
+  DisconnectForge: DisconnectForgeResponse;
 }
 
 export interface ArchiveSessionRequest {
@@ -222,6 +238,7 @@ export interface BudgetUser {
 export interface ChangeAction {
   check?: boolean;
   fetch?: FetchedBranch;
+  push?: PushedCommits;
   upload?: UploadedBranch;
 }
 
@@ -308,6 +325,43 @@ export interface Conclusion {
   text: string;
 }
 
+export interface ConnectForgeRequest {
+  api_url: string;
+  app_id: string;
+  bots: Record<string, boolean>;
+  branch_prefix?: string;
+  ci_timeout_ms?: number;
+  ci_wait_ms?: number;
+  ignored_jobs: Record<string, boolean>;
+  kind: string;
+  label?: string;
+  labels: Record<string, boolean>;
+  linked_only?: boolean;
+  links: Record<string, string>;
+  merge_check_interval_ms?: number;
+  micro_usd_limit?: number;
+  open_max?: number;
+  poll_ms?: number;
+  project: string;
+  pushes_to_author?: boolean;
+  request_id: string;
+  reviewers: Record<string, boolean>;
+  rounds?: number;
+  runs_hooks?: boolean;
+  secret?: string;
+  signing_key?: string;
+  signs_off?: boolean;
+  token_limit?: number;
+  wants_second_approval?: boolean;
+}
+
+export interface ConnectForgeResponse {
+  forge?: Forge;
+  notes: string[];
+  webhook_secret: string;
+  webhook_url: string;
+}
+
 export interface Constraints {
   avoid: string[];
   forbid: string[];
@@ -333,6 +387,7 @@ export interface ContinueTaskRequest {
   host: string;
   image?: string;
   interactive?: Interaction;
+  interrupt: boolean;
   isolation: ("ISOLATION_UNSPECIFIED" | "ISOLATION_PROCESS" | "ISOLATION_USER" | "ISOLATION_SANDBOX" | "ISOLATION_CONTAINER");
   max_runtime_ms?: number;
   message: string;
@@ -403,6 +458,35 @@ export interface CreateProjectResponse {
   project?: Project;
 }
 
+export interface CreateTokenRequest {
+  labels: Record<string, string>;
+  pins_answer: boolean;
+  request_id: string;
+  role: ("ROLE_UNSPECIFIED" | "ROLE_NODE" | "ROLE_HOST" | "ROLE_USER" | "ROLE_API");
+  roles?: Roles;
+  secret_sha256: string;
+  token_id: string;
+  ttl_ms: number;
+  uses?: number;
+}
+
+export interface CreateTokenResponse {
+  ca_pin: string;
+  cluster_id: string;
+  join_addresses: string[];
+  token?: TokenInfo;
+}
+
+export interface DeclareHostDeadRequest {
+  host: string;
+  request_id: string;
+  seen?: Epoch;
+}
+
+export interface DeclareHostDeadResponse {
+  host?: Host;
+}
+
 export interface DeleteSessionRequest {
   abandon_pull_request: boolean;
   request_id: string;
@@ -412,6 +496,13 @@ export interface DeleteSessionRequest {
 export interface DeleteSessionResponse {
 }
 
+export interface DestinationUse {
+  connections: number;
+  destination: string;
+  reason: string;
+  refused: number;
+}
+
 export interface Device {
   admitted: boolean;
   created_at_unix_ms: number;
@@ -419,6 +510,25 @@ export interface Device {
   id: string;
   name: string;
   user: string;
+}
+
+export interface DisconnectForgeRequest {
+  project: string;
+  request_id: string;
+}
+
+export interface DisconnectForgeResponse {
+}
+
+export interface DrainHostRequest {
+  accept_loss: boolean;
+  host: string;
+  request_id: string;
+}
+
+export interface DrainHostResponse {
+  host?: Host;
+  unsaved: string[];
 }
 
 export interface EnvVar {
@@ -584,6 +694,7 @@ export interface GetDiffRequest {
   offset: number;
   path?: string;
   session: string;
+  since_turn?: number;
   skip_files: number;
   turn: number;
   uncommitted_at_start: boolean;
@@ -598,6 +709,7 @@ export interface GetDiffResponse {
   lines_removed: number;
   notes: string[];
   patch: string;
+  reviewed_turn?: number;
   stored_at_unix_ms: number;
   truncated: boolean;
   uncommitted_at_start?: UncommittedWork;
@@ -684,6 +796,10 @@ export interface GetSessionRequest {
 
 export interface GetSessionResponse {
   session?: Session;
+}
+
+export interface GetSetupRequest {
+  project: string;
 }
 
 export interface GetStatusRequest {
@@ -887,6 +1003,14 @@ export interface ListCodingAgentsResponse {
   agents: CodingAgent[];
 }
 
+export interface ListDestinationsRequest {
+  session: string;
+}
+
+export interface ListDestinationsResponse {
+  destinations: DestinationUse[];
+}
+
 export interface ListDevicesRequest {
 }
 
@@ -932,6 +1056,7 @@ export interface ListLimitsResponse {
 
 export interface ListMessagesRequest {
   session: string;
+  whole?: string;
 }
 
 export interface ListMessagesResponse {
@@ -1017,12 +1142,15 @@ export interface ListSecretsResponse {
 }
 
 export interface ListSessionsRequest {
+  active_before_unix_ms?: number;
+  active_since_unix_ms?: number;
   like_session: string;
   like_text: string;
   newest: number;
   page_token: string;
   project: string;
   search: string;
+  stages: string[];
   states: string[];
 }
 
@@ -1171,6 +1299,7 @@ export interface OverviewRow {
   after: string[];
   attempt_group: string;
   attempt_of: string;
+  base?: string;
   builds_on: string[];
   checks: string;
   chosen: boolean;
@@ -1200,9 +1329,11 @@ export interface OverviewRow {
   reason: string;
   runner: string;
   session: boolean;
+  stacked_on?: string;
   stage: string;
   state: string;
   status_reason?: StatusReason;
+  target?: string;
   task_title?: string;
   title: string;
   tokens: number;
@@ -1360,6 +1491,7 @@ export interface Project {
 
 export interface ProjectFile {
   description: string;
+  is_missing: boolean;
   max_cpu_milli: number;
   max_memory_bytes: number;
   max_runners: number;
@@ -1372,6 +1504,15 @@ export interface ProjectRepository {
   branch: string;
   keep_warm: number;
   url: string;
+}
+
+export interface ProjectSetup {
+  cost_limit_micro_usd: number;
+  notes: string[];
+  state: string;
+  stored?: StoredSetup;
+  task?: Session;
+  text: string;
 }
 
 export interface Proof {
@@ -1419,8 +1560,11 @@ export interface Publishing {
 
 export interface Pull {
   base: string;
+  began_at_unix_ms?: number;
   branch: string;
+  builds_on?: string;
   ci: string;
+  cost_micro_usd?: number;
   detail: string;
   id: string;
   issue: number;
@@ -1435,6 +1579,14 @@ export interface Pull {
   title: string;
   updated_at_unix_ms: number;
   url: string;
+}
+
+export interface PushedCommits {
+  commit: string;
+  pack: string;
+  since?: string;
+  summary: string;
+  target_commit?: string;
 }
 
 export interface Question {
@@ -1516,6 +1668,24 @@ export interface RemoveDeviceRequest {
 export interface RemoveDeviceResponse {
 }
 
+export interface RemoveHostRequest {
+  force: boolean;
+  host: string;
+  request_id: string;
+}
+
+export interface RemoveHostResponse {
+  host?: Host;
+}
+
+export interface RemoveProjectRequest {
+  project: string;
+  request_id: string;
+}
+
+export interface RemoveProjectResponse {
+}
+
 export interface RemoveProviderRequest {
   api: string;
   project: string;
@@ -1531,6 +1701,15 @@ export interface RemoveScheduleRequest {
 }
 
 export interface RemoveScheduleResponse {
+}
+
+export interface RemoveUserRequest {
+  request_id: string;
+  user: string;
+}
+
+export interface RemoveUserResponse {
+  notes: string[];
 }
 
 export interface RepositoryChange {
@@ -1569,6 +1748,8 @@ export interface Requests {
   SetSecret: SetSecretRequest;
   SetProvider: SetProviderRequest;
   RemoveProvider: RemoveProviderRequest;
+  GetSetup: GetSetupRequest;
+  StartSetup: StartSetupRequest;
   StartTask: StartTaskRequest;
   ContinueTask: ContinueTaskRequest;
   ArchiveSession: ArchiveSessionRequest;
@@ -1602,6 +1783,28 @@ export interface Requests {
   RemoveSchedule: RemoveScheduleRequest;
   ResolveLaunch: ResolveLaunchRequest;
   UpdateProject: UpdateProjectRequest;
+  ListDestinations: ListDestinationsRequest;
+  SetBudget: SetBudgetRequest;
+  ResetBudget: ResetBudgetRequest;
+  SetQuota: SetQuotaRequest;
+  SetHostCordon: SetHostCordonRequest;
+  DrainHost: DrainHostRequest;
+  DeclareHostDead: DeclareHostDeadRequest;
+  RemoveHost: RemoveHostRequest;
+  CreateToken: CreateTokenRequest;
+  SetRoles: SetRolesRequest;
+  RemoveUser: RemoveUserRequest;
+  RemoveProject: RemoveProjectRequest;
+  ConnectForge: ConnectForgeRequest;
+  DisconnectForge: DisconnectForgeRequest;
+}
+
+export interface ResetBudgetRequest {
+  period: string;
+  remove: boolean;
+  request_id: string;
+  scope: string;
+  unit: string;
 }
 
 export interface ResolveLaunchRequest {
@@ -1772,6 +1975,7 @@ export interface Session {
   after: string[];
   ancestors: string[];
   attempt_of: string;
+  awaited_setup?: string;
   change?: SessionChange;
   chosen: boolean;
   cost_limit_micro_usd?: number;
@@ -1875,8 +2079,11 @@ export interface SessionSpec {
   prompt: string;
   publishing?: Publishing;
   repository?: SessionRepository;
+  setup?: SetupOrder;
   target?: string;
   task_if_checked: boolean;
+  threads: string;
+  uses_setup: boolean;
   waits_for_busy_host: boolean;
   workspace: ("WORKSPACE_UNSPECIFIED" | "WORKSPACE_PATH" | "WORKSPACE_WORKTREE" | "WORKSPACE_SCRATCH");
 }
@@ -1918,6 +2125,7 @@ export interface SessionSummary {
   port: number;
   problem: string;
   report?: TaskReport;
+  setup_origin?: SetupOrigin;
   start?: SessionStart;
   steps: number;
   takes_messages: boolean;
@@ -1934,6 +2142,26 @@ export interface SetAsideMessage {
   at_unix_ms: number;
   event: string;
   title: string;
+}
+
+export interface SetBudgetRequest {
+  action: string;
+  amount: number;
+  period: string;
+  request_id: string;
+  scope: string;
+  time_zone: string;
+  unit: string;
+}
+
+export interface SetHostCordonRequest {
+  cordoned: boolean;
+  host: string;
+  request_id: string;
+}
+
+export interface SetHostCordonResponse {
+  host?: Host;
 }
 
 export interface SetProviderRequest {
@@ -1957,6 +2185,31 @@ export interface SetProviderResponse {
   warnings: string[];
 }
 
+export interface SetQuotaRequest {
+  amount: number;
+  max_runners: number;
+  project: string;
+  quota: string;
+  request_id: string;
+}
+
+export interface SetQuotaResponse {
+  project?: Project;
+}
+
+export interface SetRolesRequest {
+  keeps_others: boolean;
+  projects: string[];
+  request_id: string;
+  role: string;
+  user: string;
+}
+
+export interface SetRolesResponse {
+  notes: string[];
+  user?: User;
+}
+
 export interface SetSecretRequest {
   name: string;
   plain: boolean;
@@ -1969,9 +2222,61 @@ export interface SetSecretResponse {
   withheld: WithheldKey[];
 }
 
+export interface SetupOrder {
+  failing_tests: ("FAILING_TESTS_UNSPECIFIED" | "FAILING_TESTS_REFUSE" | "FAILING_TESTS_RECORD");
+  is_automatic: boolean;
+  repair: ("SETUP_REPAIR_UNSPECIFIED" | "SETUP_REPAIR_NEVER" | "SETUP_REPAIR_ALWAYS");
+  waive: string[];
+  workspace_lines: string[];
+}
+
+export interface SetupOrigin {
+  branch: string;
+  commit: string;
+  has_uncommitted_sources: boolean;
+  kind: string;
+  outdated: string[];
+  sources: string;
+}
+
+export interface SetupReport {
+  by_agent: boolean;
+  changes_file: boolean;
+  failed_tests: string[];
+  failure: string;
+  files: Record<string, string>;
+  had_committed_file: boolean;
+  has_tests: boolean;
+  notes: string[];
+  open_gates: string[];
+  output: string;
+  refused: string[];
+  text: string;
+}
+
 export interface StartPhase {
   ms: number;
   name: string;
+}
+
+export interface StartSetupRequest {
+  agent: string;
+  cost_limit_micro_usd?: number;
+  god: string;
+  home: string;
+  host: string;
+  isolation: ("ISOLATION_UNSPECIFIED" | "ISOLATION_PROCESS" | "ISOLATION_USER" | "ISOLATION_SANDBOX" | "ISOLATION_CONTAINER");
+  model: string;
+  order?: SetupOrder;
+  project: string;
+  request_id: string;
+  upload?: Upload;
+}
+
+export interface StartSetupResponse {
+  is_joined: boolean;
+  notes: string[];
+  task?: Session;
 }
 
 export interface StartTaskRequest {
@@ -2046,6 +2351,11 @@ export interface StoreStream {
   length: number;
 }
 
+export interface StoredSetup {
+  files: Record<string, string>;
+  text: string;
+}
+
 export interface StuckCause {
   cause: string;
   count: number;
@@ -2076,6 +2386,7 @@ export interface TaskReport {
   left_running: string[];
   problem?: string;
   rewritten: string[];
+  setup?: SetupReport;
   setup_edits: string[];
   setup_failure: string[];
   was_blocked: boolean;
@@ -2125,6 +2436,20 @@ export interface TestSummary {
   skipped: number;
   text: string;
   verdicts: Record<string, number>;
+}
+
+export interface TokenInfo {
+  created_at_unix_ms: number;
+  created_by: string;
+  expires_at_unix_ms: number;
+  id: string;
+  labels: Record<string, string>;
+  role: ("ROLE_UNSPECIFIED" | "ROLE_NODE" | "ROLE_HOST" | "ROLE_USER" | "ROLE_API");
+  roles?: Roles;
+  state: string;
+  used_by: string;
+  uses?: number;
+  uses_taken: number;
 }
 
 export interface UncommittedWork {
