@@ -31,6 +31,7 @@ mod resting;
 mod results;
 mod revision;
 mod stack;
+mod state;
 mod statuses;
 #[cfg(test)]
 mod tests;

@@ -50,7 +50,6 @@ impl TryFrom<String> for ThreadId {
     }
 }
 
-/// One text in a thread.
 /// What an issue waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Blocker {
@@ -58,6 +57,7 @@ pub enum Blocker {
     InOtherRepository,
 }
 
+/// One text in a thread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Post {
     pub thread: ThreadId,

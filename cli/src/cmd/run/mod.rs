@@ -68,16 +68,16 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "BRANCH", conflicts_with = "session", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     branch: Option<String>,
     /// Let the pull request have your uncommitted work too, without asking.
-    #[arg(long, conflicts_with = "session")]
+    #[arg(long, conflicts_with = "session", help_heading = heading::PULL_REQUEST)]
     include_uncommitted: bool,
     /// Let the pull request have your other commits too, without asking.
-    #[arg(long, conflicts_with = "session")]
+    #[arg(long, conflicts_with = "session", help_heading = heading::PULL_REQUEST)]
     include_commits: bool,
     /// Have the agent propose a plan first, and wait for your approval.
     #[arg(long, conflicts_with_all = ["attempts", "approve"])]
     plan: bool,
     /// With --continue: begin a fresh conversation on the same files.
-    #[arg(long, requires = "session", conflicts_with = "approve")]
+    #[arg(long, requires = "session", conflicts_with = "approve", help_heading = heading::SESSION)]
     fresh: bool,
     /// With --continue: end the running tool call instead of waiting for it.
     #[arg(long, requires = "session")]
