@@ -217,6 +217,7 @@ fn fallback(plan: &RunPlan, earlier: Option<&Terms>) -> Fallback {
 
 /// The checks of a setup task are those of its proofs. Later runs of its session have those of its proven file.
 fn settle_setup(work: &mut Work, history: &History) {
+    work.is_after_setup = work.setup.is_none() && history.setup.is_some();
     let terms = &mut work.terms;
     if let Some(setup) = &mut work.setup {
         setup.is_current = history.terms.is_none() && terms.outdated.is_empty() && terms.problem.is_none();

@@ -183,7 +183,7 @@ fn a_label_sets_the_project_up_and_the_file_is_offered_as_a_pull_request() {
     farm.assign("Add another", "run: touch another ;; say: Added.");
     let update = farm.await_ready("web-setup-2");
     assert!(farm.repo.file(&update.branch, ".stratavore.yaml").unwrap().contains("sh lint.sh"));
-    assert!(!farm.has_model_read(REPAIR));
+    assert!(!farm.has_model_read(REPAIR) && !farm.has_model_read("Set up the project's"));
 }
 
 #[test]

@@ -9,7 +9,7 @@
 
 use std::cell::OnceCell;
 use std::io::{self, BufReader, Read, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, thread};
 
 use stratavore_adapter::Kind;
@@ -56,7 +56,7 @@ struct Sandboxes {
 impl Sandboxes {
     fn executor(&self) -> Executor<'_> {
         let owner = SessionFiles::of(&self.sandboxes.session).owner();
-        Executor { plan: &self.plan, sandboxes: &self.sandboxes, owner }
+        Executor { plan: &self.plan, sandboxes: &self.sandboxes, owner, withdrawal: PathBuf::new() }
     }
 
     fn source(&self, overlay: Overlay) -> TreeSource {

@@ -148,8 +148,8 @@ pub(super) struct Executor<'a> {
     pub(super) sandboxes: &'a FreshSandboxes,
     /// Of the session's files.
     pub(super) owner: Owner,
-    /// See [`withdrawal_of`].
-    withdrawal: PathBuf,
+    /// See [`withdrawal_of`]. Empty for a proof, which is never withdrawn.
+    pub(super) withdrawal: PathBuf,
 }
 
 /// Fits the plan of a fresh sandbox to its tree, which is at the given path.

@@ -79,6 +79,8 @@ pub struct Work {
     pub proof: Option<Extent>,
     /// Set if the run sets the project up.
     pub setup: Option<Box<SetupPlan>>,
+    /// An earlier run has done so. Its request is then fulfilled, even if no model has seen it.
+    pub is_after_setup: bool,
     /// The project's stored setup as it is now. [`Terms::source`] has the one that the session uses.
     pub stored_setup: stratavore_journal::setup::Files,
     /// Set if an edit of the project's file counts for the checks, and is proved.

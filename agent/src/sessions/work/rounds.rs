@@ -32,7 +32,7 @@ impl Steward<'_> {
         let mut verdict = Verdict { round: self.work.rounds_used, ..Verdict::default() };
         let may_call_model = self.work.may_call_model();
         let rounds = self.work.rounds_max();
-        let mut has_work = may_call_model && task.has_work();
+        let mut has_work = may_call_model && task.has_work() && !self.only_follows_setup();
         let mut has_conflicts = !self.conflicts().is_empty();
         // The run is there to resolve them, so that costs no round.
         let mut message =
@@ -109,6 +109,12 @@ impl Steward<'_> {
             feedback =
                 Some(Feedback { findings, files: self.fingerprint(), early_commit, kind, is_about_checks });
         }
+    }
+
+    /// Whether the cluster has woken a setup task with nothing for its model, as it does to publish the file.
+    fn only_follows_setup(&self) -> bool {
+        let start = self.start;
+        self.work.is_after_setup && start.is_woken && start.message.is_none() && start.mail.queued.is_empty()
     }
 
     /// Returns `None` if a message has arrived, whose turn makes the checks obsolete. They are stopped, and cost no round.

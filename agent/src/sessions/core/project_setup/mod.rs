@@ -7,6 +7,7 @@
 mod prompt;
 pub mod proof;
 mod repair;
+mod report;
 mod suites;
 #[cfg(test)]
 mod tests;
@@ -16,7 +17,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use stratavore_journal::setup::{Files, SetupProgress};
 use stratavore_proposal::{Draft, NOTHING_FOUND, Proposal, Suite};
-use stratavore_proto::{PRIVATE_ADDRESS_REASON, v1};
+use stratavore_proto::v1;
 use stratavore_settings::project::{NAME, Settings};
 
 use self::proof::{Extent, Proof};
@@ -26,9 +27,6 @@ use super::verdict::Finding;
 
 /// Half of what the project file may have.
 const KNOWN_FAILURES_BYTES_MAX: usize = 32 << 10;
-const NAMES_SHOWN: usize = 20;
-/// Leaves room for the last warnings within the report's limit.
-const NOTES_BYTES_MAX: usize = 22 << 10;
 const NO_TESTS: &str = "# No tests were found. Add their command under `checks`.\n";
 
 /// See [`v1::SetupOrder`].
@@ -215,7 +213,9 @@ impl<L: Lab> Setup<L> {
         if !self.needs_repair() {
             return self.finish();
         }
-        self.last.proof.failure.clone().iter().for_each(|failure| self.say(failure));
+        if let Some(failure) = self.last.proof.failure.clone() {
+            self.say(&failure);
+        }
         let open = Vec::from_iter(self.last.draft.checks.open_suites().map(ToString::to_string));
         self.say_list("these gates of CI do not run:", &open);
         if let Some(why) = self.situation.model_refusal.clone() {
@@ -459,14 +459,16 @@ impl<L: Lab> Setup<L> {
                 ));
             }
             if outcome.is_by_agent {
-                suites::compare(&self.suites, &self.original, &outcome)
-                    .iter()
-                    .for_each(|text| self.say(text));
+                for text in suites::compare(&self.suites, &self.original, &outcome) {
+                    self.say(&text);
+                }
             }
         } else if self.situation.order.failing_tests != FailingTests::Record {
             self.say_failing(&outcome.proof.failed_tests);
         }
-        self.warnings().iter().for_each(|text| self.lab.say(text));
+        for text in self.warnings() {
+            self.lab.say(&text);
+        }
         self.publish();
         let Tried { draft, proof, .. } = outcome;
         let files = if draft.text.is_empty() { Files::new() } else { draft.files() };
@@ -475,95 +477,5 @@ impl<L: Lab> Setup<L> {
 
     fn outcome(&self) -> &Tried {
         self.best.as_ref().unwrap_or(&self.last)
-    }
-
-    fn refusals(&self) -> Vec<Refusal> {
-        self.lab.refusals().into_iter().filter(|refusal| !refusal.is_allowed_now).collect()
-    }
-
-    /// What a person should know about the outcome.
-    fn warnings(&self) -> Vec<String> {
-        let mut all = Vec::new();
-        for Refusal { target, reason, .. } in self.refusals() {
-            if reason == PRIVATE_ADDRESS_REASON {
-                all.push(format!("warning: {target} has a private address, so add it to `agent.egress_private` on each host"));
-            }
-        }
-        if let Some(Tried { draft, proof, .. }) = &self.best {
-            if self.original.draft.preview.is_some() && draft.preview.is_none() {
-                all.push("warning: the repair has removed the `preview` section".into());
-            }
-            all.extend(proof.warnings());
-            all.extend(self.situation.proposal.gaps(draft));
-        }
-        all
-    }
-
-    fn publish(&mut self) {
-        let Situation { proposal, existing, is_committed, .. } = &self.situation;
-        let Tried { draft, proof, is_by_agent } = self.outcome();
-        let mut files = draft.new_files.clone();
-        // A stored setup has to be complete, and `init` has added this one to the uploaded files.
-        if let Some(name) = draft.workspace.ca_file.as_ref().filter(|name| name.starts_with(".stratavore")) {
-            files.extend(self.lab.read(name).map(|content| (name.clone(), content)));
-        }
-        let refused = self.refusals().into_iter().filter(|refusal| refusal.reason != PRIVATE_ADDRESS_REASON);
-        let progress = SetupProgress {
-            text: draft.text.clone(),
-            files,
-            failure: proof.failure.clone(),
-            output: if proof.failure.is_some() { proof::last_lines(&proof.output) } else { String::new() },
-            failed_tests: proof
-                .failed_tests
-                .iter()
-                .take(NAMES_SHOWN)
-                .map(|name| format!("{name:.300}"))
-                .collect(),
-            is_by_agent: *is_by_agent,
-            has_tests: !draft.checks.commands.is_empty() && !proposal.finds_no_tests(draft),
-            notes: [self.notes.clone(), self.warnings()].concat(),
-            open_gates: draft.checks.open_suites().map(|entry| entry.suite.clone()).collect(),
-            changes_file: draft.text != *existing,
-            had_committed_file: *is_committed,
-            refused: refused.map(|refusal| refusal.target).take(NAMES_SHOWN).collect(),
-        };
-        self.lab.publish(&progress);
-    }
-
-    /// Tells the log and the report. The oldest notes make room.
-    fn say(&mut self, text: &str) {
-        self.lab.say(text);
-        let text = format!("{text:.6000}");
-        // Several lines are shown as a block.
-        let is_block = text.contains('\n');
-        self.notes.push(if is_block {
-            format!("\n  {}\n", text.trim_end().replace('\n', "\n  "))
-        } else {
-            text
-        });
-        while self.notes.iter().map(String::len).sum::<usize>() > NOTES_BYTES_MAX {
-            self.notes.remove(0);
-        }
-    }
-
-    fn say_list(&mut self, heading: &str, items: &[String]) {
-        if !items.is_empty() {
-            self.say(heading);
-            self.say(&format!("{}\n", items.join("\n")));
-        }
-    }
-
-    fn say_failing(&mut self, tests: &BTreeSet<String>) {
-        let more = (tests.len() > NAMES_SHOWN).then(|| format!("and {} more", tests.len() - NAMES_SHOWN));
-        let names =
-            Vec::from_iter(tests.iter().take(NAMES_SHOWN).map(|name| format!("{name:.300}")).chain(more));
-        self.say_list("these tests already fail on the unchanged code:", &names);
-    }
-
-    fn say_output(&mut self, output: &str) {
-        let lines = String::from_iter(proof::last_lines(output).lines().map(|line| format!("| {line}\n")));
-        if !lines.is_empty() {
-            self.say(&lines);
-        }
     }
 }
