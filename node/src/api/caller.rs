@@ -158,7 +158,7 @@ impl<P: RequiredPermission> Authorized<P> {
 
     /// Hides what is [personal](crate::persons) to another launcher. A caller who is only a viewer in the project does not see these either:
     /// - `activity_detail`, which says what the coding agent is waiting for;
-    /// - `env`, the environment variables;
+    /// - `env`, the environment variables, and a setup's `workspace_lines`, which can have some;
     /// - a coding agent's prompt and arguments;
     /// - `message`, the first message to the coding agent;
     /// - `origin`, the conversation that the session was copied from.
@@ -177,9 +177,11 @@ impl<P: RequiredPermission> Authorized<P> {
             if spec.session.as_ref().is_some_and(|session| session.agent != "command") {
                 spec.command = prompts::without_prompt(&spec.command);
             }
-            spec.session.iter_mut().for_each(|session| {
-                (session.message, session.prompt, session.origin, session.instructions) = Default::default()
-            });
+            let Some(session) = &mut spec.session else { continue };
+            (session.message, session.prompt, session.origin, session.instructions) = Default::default();
+            if let Some(order) = &mut session.setup {
+                order.workspace_lines.clear();
+            }
         }
     }
 }

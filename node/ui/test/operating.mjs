@@ -102,6 +102,19 @@ async function withdraw(page) {
   await sees(page, "It was stopped on request.");
 }
 
+async function interrupt(page) {
+  await task("astray", "run: sleep 601");
+  await go(page, "#/sessions/astray/conversation");
+  await page.locator(".call", { hasText: "sleep 601" }).waitFor();
+  await act(page, "Stop");
+  await field(page, "What should it do instead").fill("say: Back on course.");
+  await page.reload();
+  await act(page, "Stop");
+  await inspect(page, "operating-interrupt");
+  await confirm(page, "Interrupt");
+  await page.locator(".agent-said", { hasText: "Back on course." }).waitFor();
+}
+
 async function quotaAndHosts(page) {
   await go(page, "#/projects/web");
   await press(page, "Change the quotas of web");
@@ -232,5 +245,5 @@ await scenario(async () => {
   const page = await visit(await serve().link());
   for (const step of [budget, limits, withdraw]) await step(page);
   await people(page, await prompts());
-  for (const step of [tidy, quotaAndHosts]) await step(page);
+  for (const step of [tidy, interrupt, quotaAndHosts]) await step(page);
 });

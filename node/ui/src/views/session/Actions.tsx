@@ -1,7 +1,7 @@
 // The buttons in a session's header, and their dialogs.
 
 import type { ComponentChildren } from "preact";
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { call, change, type Sparse } from "../../api/http";
 import type { ChangeAction, Session } from "../../api/types";
 import { Dialog } from "../../parts/Dialog";
@@ -69,7 +69,8 @@ export function Actions({ row, session, isFolded }: { row: Item; session?: Sessi
   const close = () => setAsked(undefined);
   const offers = offersOf(row, session, Boolean(forge));
   const buttons = buttonsOf(row, session, action.idFor);
-  const interrupts = asked === "stop" && session && canInterrupt(row, session);
+  // Decided when the dialog opens: a turn that ends must not put another button under the pointer.
+  const interrupts = useMemo(() => asked === "stop" && session && canInterrupt(row, session), [asked]);
   const visible = isFolded ? 0 : narrow.value ? 1 : 3;
   const draw = (offer: Offer) => {
     const { label, run, href } = buttons[offer];
@@ -120,7 +121,7 @@ export function Actions({ row, session, isFolded }: { row: Item; session?: Sessi
           close={close}
         />
       )}
-      {interrupts && <Stop row={row} session={session} close={close} />}
+      {interrupts && session && <Stop row={row} session={session} close={close} />}
       {!interrupts && (asked === "stop" || asked === "resume" || asked === "delete") && (
         <Confirmation row={row} offer={asked} verb={buttons[asked].label} close={close} />
       )}

@@ -1,10 +1,10 @@
 // The dialog behind Stop while an agent is working: end only what it is doing now, or the whole session.
 
-import { useState } from "preact/hooks";
 import { change } from "../../api/http";
 import type { Session } from "../../api/types";
 import { Dialog } from "../../parts/Dialog";
 import { Problem } from "../../parts/small";
+import { kept } from "../../state/kept";
 import type { Item } from "../../state/live";
 import { useAction } from "../../state/query";
 import { Field } from "../start/Field";
@@ -14,10 +14,14 @@ export const canInterrupt = (row: Item, session: Session): boolean =>
   ["working", "waiting"].includes(stateOf(row)) && Boolean(session.summary?.takes_messages) && !hasScreen(session);
 
 export function Stop({ row, session, close }: { row: Item; session: Session; close(): void }) {
-  const [message, setMessage] = useState("");
+  const draft = kept(`correction/${row.id}`, "");
+  const message = draft.read();
   const action = useAction();
   const request = { task: row.id, message: message.trim(), interrupt: true };
-  const interrupt = () => change("ContinueTask", request, action.idFor(JSON.stringify(request)));
+  const interrupt = async () => {
+    await change("ContinueTask", request, action.idFor(JSON.stringify(request)));
+    draft.change(() => "");
+  };
   const end = () => change("KillRunners", { runners: [row.runner] });
   return (
     <Dialog title={`Stop ${row.name}?`} onClose={close}>
@@ -27,16 +31,14 @@ export function Stop({ row, session, close }: { row: Item; session: Session; clo
         and files are kept, and you can resume it.
       </p>
       <Field label="What should it do instead?">
-        <textarea rows={3} value={message} onInput={({ currentTarget }) => setMessage(currentTarget.value)} />
+        <textarea rows={3} value={message} onInput={({ currentTarget }) => draft.change(() => currentTarget.value)} />
       </Field>
       <Problem failure={action.failure} />
       <div class="buttons">
         <button onClick={close}>Cancel</button>
-        {!request.message && (
-          <button class="danger" aria-disabled={action.busy} onClick={() => action.run(() => end().then(close))}>
-            End the session
-          </button>
-        )}
+        <button class="danger" aria-disabled={action.busy} onClick={() => action.run(() => end().then(close))}>
+          End the session
+        </button>
         <button class="primary" aria-disabled={action.busy} onClick={() => action.run(() => interrupt().then(close))}>
           Interrupt
         </button>
