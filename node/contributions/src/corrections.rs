@@ -1,5 +1,6 @@
 //! Gives a session that is working what people write on the forge, so that a correction does not wait for the end of its run.
 
+use stratavore_journal::publishing::RULE_MARK;
 use stratavore_model::command::PullMessage;
 
 use crate::contribution::{Cause, Contribution, Message};
@@ -9,6 +10,8 @@ use crate::facts::{Activity, Orders, Session};
 pub const UNREAD_MESSAGE: &str = "the session has ended before it has read its last message";
 /// A run gets its copy of the discussion at its start.
 const NOT_IN_COPY: &str = "[Stratavore] This was written while you were working, so your copy of the discussion lacks it and its attachments.";
+/// A session knows its first sentence, and then keeps the answer that it has given already.
+const ANSWER_BOTH: &str = "[Stratavore] This has come while you were working. If you have not answered the earlier request yet, answer both in your last reply.";
 /// How the forges link to an attachment.
 const ATTACHMENT_SIGNS: [&str; 4] = ["![", "<img", "attachments/", "/uploads/"];
 
@@ -33,11 +36,13 @@ impl Contribution {
             self.notes.head.ci.hear_person();
             let expects_change = message.expects_change
                 || self.notes.answering.as_ref().is_none_or(|first| first.expects_change);
-            let text = if message.is_from_forge {
-                format!("{}\n\n{NOT_IN_COPY}", message.text)
-            } else {
-                message.text.clone()
-            };
+            let mut text = message.text.clone();
+            if message.is_from_forge {
+                text = format!("{text}\n\n{NOT_IN_COPY}");
+                if self.notes.answering.is_some() {
+                    text = format!("{ANSWER_BOTH}\n\n{text}");
+                }
+            }
             orders.messages.push(PullMessage { id: message.id.clone(), text });
             self.notes.answering = Some(Message { text: String::new(), expects_change, ..message });
         }
@@ -55,7 +60,9 @@ impl Contribution {
             .answering
             .as_ref()
             .is_none_or(|first| self.thread_of(first) == self.thread_of(message));
-        is_allowed && is_in_same_thread && !ATTACHMENT_SIGNS.iter().any(|sign| message.text.contains(sign))
+        // A run gets its attachments, and the rules to record, at its start.
+        let needs_start = ATTACHMENT_SIGNS.iter().chain([&RULE_MARK]).any(|sign| message.text.contains(sign));
+        is_allowed && is_in_same_thread && !needs_start
     }
 
     /// Wakes a session again for a correction that has just missed its run.

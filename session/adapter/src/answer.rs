@@ -27,6 +27,8 @@ const FEEDBACK_HEADINGS: [(&str, &str); 6] = [
 ];
 /// Begins the cluster's message about overlaps.
 const OVERLAP_MARK: &str = "[Stratavore] Your changes conflict with ";
+/// Begins a comment from the forge that has joined a run, which has only one report for all that it was asked.
+const LATE_COMMENT_MARK: &str = "[Stratavore] This has come while you were working.";
 /// Begins the request to go on with an interrupted turn.
 const CONTINUE_MARK: &str = "Continue. The session was ";
 /// Begins what the cluster says when a person approves a plan.
@@ -69,6 +71,8 @@ pub struct Answer {
     text: Option<String>,
     later_replies: Vec<String>,
     phase: Phase,
+    /// The model has called a tool since its last words, so those were no answer.
+    is_in_turn: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -131,11 +135,13 @@ impl Answer {
         match role {
             "person" => self.see_message(text),
             "agent" => self.see_reply(text),
+            "tool" => self.is_in_turn = true,
             _ => {}
         }
     }
 
     fn see_reply(&mut self, text: &str) {
+        self.is_in_turn = false;
         match self.phase {
             Phase::Answering => *self = Self { text: Some(text.into()), ..Self::default() },
             _ if text.trim().is_empty() => {}
@@ -155,6 +161,10 @@ impl Answer {
         let last_line = text.lines().next_back().unwrap_or_default();
         if let Some(heading) = reply_heading(text) {
             self.phase = if self.text.is_some() { Phase::Prompted { heading } } else { Phase::Answering };
+        } else if text.starts_with(LATE_COMMENT_MARK) {
+            if self.text.is_some() && !self.is_in_turn {
+                self.phase = Phase::Prompted { heading: "After a later comment:" };
+            }
         } else if !last_line.starts_with(CONTINUE_MARK) {
             self.phase = Phase::Answering;
             // A command like `/compact` gets no answer.
@@ -198,12 +208,21 @@ mod tests {
             (&["a", STATEMENT_MARK, "b"], "a|After an invalid result file:|b"),
             (&["a", STRAYS_MARK, "b"], "a|After a question about stray files:|b"),
             (&["a", OVERLAP_MARK, "b"], "a|After a notice of conflicting work:|b"),
+            (&["a", LATE_COMMENT_MARK, "b"], "a|After a later comment:|b"),
+            (&["a", "tool", LATE_COMMENT_MARK, "b"], "b"),
+            (&["a", ROUND_MARK, "tool", LATE_COMMENT_MARK, "b"], "a|After a failed check:|b"),
+            (&["a", "Now the docs", LATE_COMMENT_MARK, "b"], "b"),
             (&["a", ROUND_MARK, "b", "Now the docs", "c"], "c"),
             (&["a", ROUND_MARK, "b", "/review", "c"], "c"),
         ] {
             let mut answer = Answer::default();
             for text in conversation {
-                answer.see(if text.len() == 1 { "agent" } else { "person" }, text);
+                let role = match *text {
+                    "tool" => "tool",
+                    _ if text.len() == 1 => "agent",
+                    _ => "person",
+                };
+                answer.see(role, text);
             }
             assert_eq!(answer.report(usize::MAX), Some(expected.replace('|', SEPARATOR)), "{conversation:?}");
         }

@@ -24,3 +24,19 @@ fn s11_a_comment_joins_the_running_turn_and_an_interrupt_leaves_no_pull_request_
         assert_eq!(farm.repo.file(&pull.branch, file).unwrap().trim(), file);
     }
 }
+
+#[test]
+fn a_comment_during_the_checks_does_not_replace_the_answer_to_the_issue() {
+    let files = [(".stratavore.yaml", "project: {name: web}\nchecks: 'test ! -e slow || sleep 1000'\n")];
+    let farm =
+        ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::start(Kind::Gitea), &files);
+    let (issue, name) = farm.assign("Lists crash", "run: touch slow ;; say: Lists work now.");
+    farm.await_session(&name, "checking", |session| session["checks"]["state"] == "running");
+    mention(&farm, issue, "rename it", "run: mv slow fast ;; say: It is renamed.");
+    let pull = farm.await_ready(&name);
+    assert!(
+        pull.body.contains("Lists work now.\n\nAfter a later comment:\n\nIt is renamed."),
+        "{}",
+        pull.body
+    );
+}

@@ -50,7 +50,8 @@ fn questions_go_both_ways_and_bad_input_is_named(kind: Kind) {
         farm.stub.teach("since when?", "say: Since 2.0.");
         let misspelt = repo.comment("writer", issue, "@bto and since when?");
         (0..3).for_each(|_| farm.forge.let_time_pass());
-        repo.edit_comment("writer", misspelt, "@bot and since when?");
+        // With an attachment it cannot join the running turn.
+        repo.edit_comment("writer", misspelt, &format!("@bot and since when? ![]({image})"));
         await_reaction(&farm, misspelt);
     });
     let first = farm.await_comment(issue, "It is **safe**.");
