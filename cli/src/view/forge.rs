@@ -278,10 +278,10 @@ pub(super) fn reference(pull: &Pull) -> String {
 
 fn date(unix_ms: Option<i64>) -> String {
     let time = unix_ms.filter(|ms| *ms > 0).and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-    time.map(|time| time.to_zoned(jiff::tz::TimeZone::system()).date().to_string()).unwrap_or_default()
+    time.map(|time| time.to_zoned_datetime(jiff::tz::TimeZone::system()).date().to_string())
+        .unwrap_or_default()
 }
 
-/// A list with ended pull requests is a history, and has their dates and costs.
 /// Each pull with its level in its stack, below the one that it builds on.
 fn in_stack_order(pulls: &[Pull]) -> Vec<(usize, &Pull)> {
     let has_parent = |pull: &Pull| pulls.iter().any(|other| pull.builds_on.as_ref() == Some(&other.id));
@@ -300,6 +300,7 @@ fn in_stack_order(pulls: &[Pull]) -> Vec<(usize, &Pull)> {
     ordered
 }
 
+/// A list with ended pull requests is a history, and has their dates and costs.
 pub(crate) fn print_pulls(output: Output, pulls: &[Pull], is_history: bool) -> Result<()> {
     super::print_list(output, "PullList", pulls.iter().map(PullJson::from).collect(), || {
         let mut table = Table::new(&[

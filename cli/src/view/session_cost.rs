@@ -13,6 +13,8 @@ pub(super) fn known(session: &Session) -> Option<u64> {
 
 pub(super) fn cell(session: &Session) -> String {
     match known(session) {
+        // A subscription has paid, or no request went through the cluster.
+        Some(0) => "-".into(),
         Some(cost) if session.is_extrapolated => format!("~{}", format_cost(cost)),
         Some(cost) => format_cost(cost),
         None => "?".into(),

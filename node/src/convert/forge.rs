@@ -6,6 +6,7 @@ use stratavore_model::forge::{
 };
 use stratavore_model::session::checks::{CheckReport, CheckResult, Coverage, TestSummary, UntestedLines};
 use stratavore_model::session::overlap::Overlap;
+use stratavore_model::spending::{self, Pricing};
 use stratavore_model::{SessionRecord, State};
 use stratavore_proto::v1;
 
@@ -67,14 +68,19 @@ pub(crate) fn pull_to_proto(pull: &ContributionRecord, state: &State) -> v1::Pul
         detail = format!("waits for the forge: {}", forge.problem);
     }
     let outcome = state.outcome(&pull.id);
+    // One that is older than its row, as after an upgrade, has no known beginning.
+    let began_at = outcome.filter(|outcome| outcome.is_timed).map(|outcome| outcome.began_at);
+    let is_unpriced =
+        pull.session(state).is_some_and(|session| spending::pricing(state, session.id) == Pricing::Unknown);
+    let cost = outcome.map(|outcome| outcome.measures.micro_usd).filter(|cost| *cost > 0 && !is_unpriced);
     v1::Pull {
         id: pull.id.clone(),
         project: pull.project.to_string(),
         session: pull.session(state).map(|session| session.name.to_string()).unwrap_or_default(),
         state: phase.as_str().into(),
         updated_at_unix_ms: super::id::millis_to_proto(pull.updated_at),
-        began_at_unix_ms: outcome.map(|outcome| super::id::millis_to_proto(outcome.began_at)),
-        cost_micro_usd: outcome.map(|outcome| outcome.measures.micro_usd),
+        began_at_unix_ms: began_at.map(super::id::millis_to_proto),
+        cost_micro_usd: cost,
         detail,
         title,
         issue,

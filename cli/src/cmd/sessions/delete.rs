@@ -10,7 +10,7 @@ use crate::app::App;
 use crate::args::value::parse_point_in_time;
 use crate::cmd::shared::consent;
 use crate::errors::{Failure, OK, Result};
-use crate::term::prompt::confirm_or_abort;
+use crate::term::prompt::{can_ask, confirm_or_abort};
 use crate::{client, cluster_reads, complete, session, view};
 
 #[derive(Debug, Clone, Args)]
@@ -30,7 +30,7 @@ pub(super) struct DeleteArgs {
     /// With --stage, also those that other users or the forge have started.
     #[arg(long)]
     all_users: bool,
-    /// Do not ask for confirmation.
+    /// Do not ask for confirmation. In a script, --stage needs this.
     #[arg(short, long)]
     yes: bool,
     /// Also delete a session that has an open pull request, which stays open.
@@ -42,8 +42,15 @@ pub(super) struct DeleteArgs {
 pub(super) async fn run(app: &App, args: DeleteArgs, project: Option<String>) -> Result<ExitCode> {
     let sessions = if args.stage.is_empty() {
         named(app, &args.sessions).await?
-    } else {
+    } else if args.yes || can_ask(app) {
         selected(app, &args, project).await?
+    } else {
+        return Err(Failure::usage("nothing was deleted")
+            .cause("deleting by stage needs a confirmation, and nobody can be asked here")
+            .advise(format!(
+                "check the list of `stratavore sessions --stage {}`, and add --yes",
+                args.stage.join(",")
+            )));
     };
     // The cluster refuses to delete a live session, so there is nothing to confirm for it.
     if !args.yes && sessions.iter().any(|session| !session.live) {
