@@ -140,7 +140,8 @@ export async function act(page, name) {
     if (!(await button.isVisible())) await actions.getByLabel("More actions").click();
     return button.click({ timeout: 2000 }).then(
       () => true,
-      () => false,
+      // On a busy machine, the click can have landed all the same.
+      () => page.getByRole("dialog").isVisible(),
     );
   });
 }

@@ -77,12 +77,15 @@ async function limits(page) {
   await sees(page, "It was stopped at its time limit.");
   await act(page, "Continue");
   await field(page, "Time limit in minutes").fill("20");
-  await field(page, "Your message").fill("limit: 600 ;; say: Never.");
   await page.reload();
   await act(page, "Continue");
   await inspect(page, "operating-time-limit");
   await confirm(page, "Continue");
   await sees(page, "up to 20 min");
+  await cli("kill slow");
+
+  await task("limited", "limit: 600 ;; say: Never.");
+  await go(page, "#/sessions/limited");
   await sees(page, /model provider/);
   await inspect(page, "operating-rate-limit");
 }
