@@ -85,7 +85,8 @@ cat >"$own/tasks.yaml" <<'END'
   task: "run: rm PLAN ;; say: It is sound, and the plan is no longer needed."
 END
 
-quietly stratavore up --nodes 3 --agents 0
+# The tasks bring their own checks, and the starts are counted.
+STRATAVORE_SESSIONS__AUTO_SETUP=false quietly stratavore up --nodes 3 --agents 0
 quietly stratavore new shop --path "$PWD"
 echo sk-ant-made-up-for-the-demonstration | quietly stratavore secrets set ANTHROPIC_API_KEY
 quietly stratavore profiles set reviewer --instructions "Review the whole change, and remove what is left over."

@@ -38,6 +38,7 @@ pub(super) async fn run(app: &App, args: &InitArgs, repository: &Repository) -> 
     let kept = KeptDraft::of(repository)?;
     let resumed = args.resume.then(|| kept.load()).transpose()?;
     let mut checkout = Checkout { repository, existing, proposal: files::propose(repository)?, kept };
+    let resumed = resumed.map(|draft| checkout.with_own_record(draft)).transpose()?;
     let first = checkout.first_draft(resumed.as_ref())?;
     if args.dry_run {
         return checkout.print_proposal(app, &first);
@@ -88,10 +89,20 @@ pub(super) async fn run(app: &App, args: &InitArgs, repository: &Repository) -> 
 }
 
 impl Checkout<'_> {
+    /// A search and replace also changes the draft's `sources`. That would count as a change of CI, and be undone.
+    fn with_own_record(&mut self, edited: Draft) -> Result<Draft> {
+        let Some(saved) = self.kept.unedited() else { return Ok(edited) };
+        if self.draft_from(&saved.text, NewFiles::new())?.sources != saved.sources {
+            return Ok(edited);
+        }
+        edited.with_record_of(&self.proposal, &saved).map_err(files::invalid)
+    }
+
     /// Says what the rules have read, and how the file differs from that.
     fn first_draft(&mut self, resumed: Option<&Draft>) -> Result<Draft> {
         if let Some(draft) = resumed {
-            return self.draft_from(&draft.text, draft.new_files.clone());
+            let first = self.draft_from(&draft.text, draft.new_files.clone())?;
+            return self.show_changes("the draft", &draft.text).map(|()| first);
         }
         let Proposal { sources, notes, .. } = self.proposal.clone();
         if !sources.is_empty() {
@@ -102,12 +113,16 @@ impl Checkout<'_> {
         if first.text != self.existing || first.is_empty() {
             notes.iter().for_each(|note| say(&format!("note: {note}")));
         }
-        let changes = self.proposal.update(&self.existing).map_err(files::cannot_update)?.changes;
+        self.show_changes(NAME, &self.existing).map(|()| first)
+    }
+
+    fn show_changes(&self, name: &str, text: &str) -> Result<()> {
+        let changes = self.proposal.update(text).map_err(files::cannot_update)?.changes;
         if !changes.is_empty() {
-            say(&format!("{NAME} is out of date:"));
+            say(&format!("{name} is out of date:"));
             show(&changes.join("\n"));
         }
-        Ok(first)
+        Ok(())
     }
 
     fn draft_from(&mut self, base: &str, new_files: NewFiles) -> Result<Draft> {
@@ -131,6 +146,10 @@ impl Checkout<'_> {
                 (draft.text, draft.new_files)
             }
             (None, Some(stored)) if self.existing.trim().is_empty() => {
+                say(&format!(
+                    "starting from the setup that is stored with {project}; to start afresh, save the output of \
+                     `stratavore init --dry-run` as {NAME}"
+                ));
                 (stored.text.clone(), stored.files.clone())
             }
             (None, _) => (self.existing.clone(), NewFiles::new()),

@@ -29,6 +29,7 @@ impl KeptDraft {
 
     /// The draft before it may have the user's edits, so it stays as a backup.
     pub(super) fn save(&self, draft: &Draft) -> io::Result<()> {
+        fs::write(self.unedited_file(), &draft.text)?;
         if self.load().is_ok_and(|old| (&old.text, &old.new_files) == (&draft.text, &draft.new_files)) {
             return Ok(());
         }
@@ -64,7 +65,17 @@ impl KeptDraft {
         Draft::parse(text, NewFiles::from_iter(files)).map_err(invalid)
     }
 
+    /// The draft as it was saved.
+    pub(super) fn unedited(&self) -> Option<Draft> {
+        Draft::parse(fs::read_to_string(self.unedited_file()).ok()?, NewFiles::new()).ok()
+    }
+
+    fn unedited_file(&self) -> PathBuf {
+        self.dir.with_extension("unedited")
+    }
+
     pub(super) fn remove(&self) {
+        fs::remove_file(self.unedited_file()).ok();
         fs::remove_dir_all(&self.dir).ok();
     }
 }

@@ -77,6 +77,11 @@ impl Ended {
         }
         if self.has_used_model() {
             let report = Box::pin(report::gather(app, &self.session, &[&self.session])).await;
+            // It names what still does not run, and the destinations that it needs.
+            if let Some(answer) = &report.answer {
+                say(&format!("the coding agent of {} says:", self.session.name));
+                show(&format!("| {}", answer.trim().replace('\n', "\n| ")));
+            }
             say(&format!("cost: {}", report.cost_text()));
         }
     }
