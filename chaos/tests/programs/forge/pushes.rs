@@ -253,8 +253,8 @@ fn a_conversation_is_imported_into_a_project_from_a_url() {
     for (flags, files) in [("", "local\nshared\n"), ("--no-files", "shared\n")] {
         let imported = farm.line(&format!("sessions import ../talk.jsonl --project web {flags} -o json"));
         let name = text(&imported.items("SessionList")[0], "name");
-        farm.cli(&["run", "-c", &name, "run: ls src >list"]).ok();
+        farm.cli(&["run", "-c", &name, "say: Hello."]).ok();
         farm.line(&format!("pull {name}"));
-        assert_eq!(file(&farm, &name, "list"), files, "{flags}");
+        assert_eq!(farm.laptop(&format!("git ls-tree --name-only stratavore/{name}:src")), files, "{flags}");
     }
 }

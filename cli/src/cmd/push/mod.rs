@@ -1,6 +1,7 @@
 //! `stratavore push`, the counterpart of `pull`: hands the commits of a local branch to a task.
 
 mod outgoing;
+mod underway;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -14,7 +15,7 @@ use stratavore_proto::v1::continue_task_request::Purpose;
 use stratavore_proto::v1::{ChangeAction, ContinueTaskRequest, PushedCommits, Session};
 
 use self::outgoing::{Outgoing, unreadable};
-use super::run;
+use super::run::{ends_by_itself, follow_and_report};
 use super::shared::follow::{Followed, OnInterrupt};
 use super::shared::{chat, preflight, task};
 use crate::app::App;
@@ -70,7 +71,7 @@ pub(crate) async fn run(app: &App, args: PushArgs) -> Result<ExitCode> {
     let pushed = Box::pin(outgoing.upload(app, &session)).await?;
     let followed = Box::pin(hand_over(app, session, pushed)).await?;
     outgoing.note_sent()?;
-    Box::pin(run::follow_and_report(app, followed, args.detach)).await
+    Box::pin(follow_and_report(app, followed, args.detach)).await
 }
 
 /// When commits that the person agrees to push reach the session.
@@ -227,7 +228,7 @@ fn rewritten(outgoing: &Outgoing<'_>, session: &Session) -> Failure {
 
 /// A person may be typing in a chat or a terminal, so nothing is merged beside one.
 fn check_can_take(session: &Session) -> Result<()> {
-    if !session.live || run::ends_by_itself(session) {
+    if !session.live || ends_by_itself(session) {
         return Ok(());
     }
     Err(Failure::new(Exit::Conflict, format!("cannot push to {}", session.name))

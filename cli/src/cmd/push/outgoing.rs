@@ -7,6 +7,7 @@ use stratavore_journal::{names, remote};
 use stratavore_proto::v1::{PushedCommits, Session};
 use uuid::Uuid;
 
+use super::underway;
 use crate::app::App;
 use crate::errors::{Exit, Failure, Result};
 use crate::filter::one_line;
@@ -49,13 +50,21 @@ impl<'a> Outgoing<'a> {
         if branch.pulled.as_ref().is_some_and(|pulled| clone.contains(pulled, tip)) {
             return Ok(None);
         }
-        let content = content::read_current(app, session, false).await?;
-        let base = find_base(session, &content, clone)?;
         let is_news =
             |sent: &&String| branch.pulled.as_ref().is_none_or(|pulled| !clone.contains(pulled, sent));
-        let handed = match branch.sent.as_ref().filter(is_news) {
-            // A task that runs may have yet to merge it.
-            Some(sent) if session.live || merged_pushes(app, session, &content).await?.contains(sent) => {
+        let sent = branch.sent.as_ref().filter(is_news);
+        let announced = if session.live && sent.is_some() {
+            underway::announced(app, session).await?
+        } else {
+            Vec::new()
+        };
+        let content = content::read_current(app, session, false).await?;
+        let base = find_base(session, &content, clone)?;
+        let handed = match sent {
+            Some(sent)
+                if (session.live && underway::includes(app, session, &content, &announced, sent).await?)
+                    || merged_pushes(app, session, &content).await?.contains(sent) =>
+            {
                 Some(sent.clone())
             }
             _ => branch.pulled.clone(),
