@@ -321,6 +321,7 @@ simulation:
     - "sim/pulls::g1_g3_nothing"
     - "sim/pulls::g10_no_pass_is_claimed"
     - "sim/pulls::g11_many_combinations"
+    - "sim/pulls::g12_"
     - "sim/workflows::the_judge"
     - "sim/pause::"
     - "sim/seeds::each_rare_situation"

@@ -227,7 +227,11 @@ impl Cluster for Leader {
 
     fn contribution(&self, id: &str) -> Option<Arc<Contribution>> {
         let mut row = self.world.state().cluster.contributions.get(id).cloned()?;
-        if row.status.state == ContributionState::Stuck && self.world.has_mutant(Mutant::NoReadiness) {
+        if self.world.has_mutant(Mutant::NoReadiness)
+            && row.status.state == ContributionState::Draft
+            && let Some(at) = index_of(&row)
+            && self.world.state().conversations[at].facts.check_status == CheckStatus::Failed
+        {
             Arc::make_mut(&mut row).status.state = ContributionState::Ready;
         }
         Some(row)

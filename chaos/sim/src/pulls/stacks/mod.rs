@@ -27,7 +27,7 @@ pub enum Mutant {
     NoReplay,
     /// The forge ignores a new base.
     NoRetarget,
-    /// The leader takes a stuck parent for a ready one.
+    /// The leader takes a failing parent for a ready one.
     NoReadiness,
 }
 
