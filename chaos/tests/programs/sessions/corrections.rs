@@ -51,14 +51,15 @@ fn assert_said_once(farm: &SessionFarm, name: &str, words: &str) {
     assert_eq!(farm.request_with(words).matches(words).count(), 1, "{name}: {words}");
 }
 
-/// Nothing holds a call until its message is there: each lasts two seconds, and the command is run when it has begun.
+/// Each call ends two seconds after the host has got its message. The benchmark `corrections` measures the time until then.
 #[test]
 fn s11_each_of_twenty_corrections_is_in_the_next_request_of_claude_code_once() {
     const COUNT: usize = 20;
     let farm = SessionFarm::with_real_agents(Plan::default(), 1);
     farm.repository();
-    let script =
-        Vec::from_iter((0..COUNT).map(|step| format!("run: sleep 2; echo result-$((1000 + {step}))")));
+    let handed = "$CLAUDE_CONFIG_DIR/run/mail-handed.json";
+    let call = |step| format!("run: until grep -qs 'file {step}[.]' {handed}; do sleep 0.1; done; sleep 2");
+    let script = Vec::from_iter((0..COUNT).map(call));
     let name = task(&farm, &["--isolation", "sandbox"], &script.join(" ;; "));
     for step in 0..COUNT {
         let words = format!("STOP, wrong file {step}.");
