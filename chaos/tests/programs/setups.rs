@@ -109,12 +109,13 @@ fn first_tasks_of_the_web_ui_and_mcp_share_one_setup_within_a_quota_of_one() {
     farm.cli(&words("new web --max-runners 1")).ok();
     let api = api(&farm);
     assert_eq!(api.get("projects/web/setup").ok()["state"], "none");
-    let started =
-        api.post("projects/web/tasks", &json!({"name": "page", "prompt": "run: echo 2 >price"})).ok();
-    assert!(started["notes"].to_string().contains("up to $5.00"), "{started}");
-    assert_eq!(started["tasks"][0]["status_reason"]["kind"], "setup");
+    // MCP does not queue behind a full quota, so it comes first.
     let mut mcp = Peer::mcp(&mut farm.cli_command(&["mcp", "--project", "web"]));
     mcp.tool("start_session", json!({"name": "mcp", "prompt": "run: touch new"}));
+    let started =
+        api.post("projects/web/tasks", &json!({"name": "page", "prompt": "run: echo 2 >price"})).ok();
+    assert!(started["notes"].to_string().contains("setup"), "{started}");
+    assert_eq!(started["tasks"][0]["status_reason"]["kind"], "setup");
 
     for (name, outcome) in [("page", "checks_failed"), ("mcp", "succeeded")] {
         let task = farm.await_session(name, "a result", |task| task["result"].is_object());

@@ -38,7 +38,7 @@ pub(crate) async fn run(app: &App, args: UpArgs) -> Result<ExitCode> {
         (None, _) => {}
         (Some(record), Output::Json) => json::print(&Object::new("LocalCluster", &record))?,
         (Some(_), Output::Table) => view::print_message(
-            "next: in a repository, run `stratavore init`, then `stratavore run TASK`; to stop, run `stratavore down`",
+            "next: in a repository, run `stratavore run TASK`; to stop, run `stratavore down`",
         ),
     }
     OK

@@ -191,8 +191,13 @@ impl Warden<'_> {
                 Err(why) => {
                     log.setup_failure = Some(why.to_string());
                     log.setup_output = why.setup_failure().map(|failure| failure.output.clone());
-                    log.warn(format!("{why}; the session starts without anything that the setup installs"));
-                    say(&format!("next: {}", why.next_step()));
+                    // A proof reports the failure itself, and nobody can resume it.
+                    if !context.recipe.is_proof || context.run.0 == context.sessions_run.0 {
+                        log.warn(format!(
+                            "{why}; the session starts without anything that the setup installs"
+                        ));
+                        say(&format!("next: {}", why.next_step()));
+                    }
                     return context.attach(&Attachment::default()).map(|()| provided);
                 }
             }

@@ -17,6 +17,7 @@ use crate::isolation::start_log::StartLog;
 use crate::sessions::core::check_runs::{RunOrder, Scope};
 use crate::sessions::core::evidence::Trial;
 use crate::sessions::core::project_setup::proof::{Extent, Facts, with_layout};
+use crate::sessions::core::verdict::Finding;
 
 /// The formatters of YAML that a setup installs. `"$@"` are the files.
 const FORMATTERS: &str = r#"PATH=$PWD/node_modules/.bin:$PATH
@@ -82,7 +83,7 @@ impl Steward<'_> {
         // A failure may still be excused, unless no report explains it.
         let may_pass = trial.findings.iter().all(|found| !found.has_failed() || found.report.is_some());
         trial.proof.passes_without_files =
-            extent.has_control && has_git && may_pass && self.passes_without_files();
+            extent.has_control && has_git && may_pass && self.passes_without_files(&trial.findings);
         trial
     }
 
@@ -116,13 +117,21 @@ impl Steward<'_> {
     }
 
     /// It ends at the first failure. A refresh would fail without the files too, so the servers stay as they are.
-    fn passes_without_files(&self) -> bool {
+    fn passes_without_files(&self, with_files: &[Finding]) -> bool {
         say("trying it without the repository's files, where a check must fail");
         let tree = &self.start.tree;
         checks::run(REMOVE_SOURCES, tree, SCRIPT_TIMEOUT, &self.secrets);
+        let has_tests =
+            |found: &Finding| found.report.as_ref().is_some_and(|report| report.counts.passed > 0);
         (0..self.work.planned_checks().count()).all(|index| {
-            self.run_check(tree, index, Scope::Whole, &RunOrder::default())
-                .is_none_or(|found| !found.has_failed())
+            let Some(found) = self.run_check(tree, index, Scope::Whole, &RunOrder::default()) else {
+                return true;
+            };
+            // Some runners exit with 0 when they find no test. A command that hides its exit code gets no such excuse.
+            let had_tests =
+                with_files.iter().any(|old| old.result.command == found.result.command && has_tests(old));
+            let has_lost_tests = had_tests && !has_tests(&found) && !found.result.command.contains("||");
+            !found.has_failed() && !has_lost_tests
         })
     }
 }

@@ -59,8 +59,10 @@ fn at_its_cost_limit_a_repair_is_proved_as_far_as_it_has_got() {
 fn a_task_changes_the_stored_setup_only_through_a_file_that_is_proved() {
     let farm = laptop_farm();
     let run = |task: &str| farm.cli(&["run", "--project", "web", task]);
-    run("run: test ! -e .stratavore.yaml && touch new").ok();
-    assert!(has_model_read(&farm, "stored-setup.yaml is a copy"));
+    let first =
+        run("run: test ! -e .stratavore.yaml && test -s /workspace/.agent/stored-setup.yaml && touch new")
+            .ok();
+    assert!(first.stdout.contains("(added)"), "{first}");
     let edit = |line: &str| {
         format!(
             "run: sed '0,/- python3 .*/s//&\\n    - {line}/' /workspace/.agent/stored-setup.yaml >.stratavore.yaml"

@@ -254,7 +254,9 @@ fn progress_lines(before: &[String], now: &[String]) -> Vec<String> {
     const STEPS_MAX: usize = 3;
     let known = (0..=now.len()).rev().find(|count| before.ends_with(&now[..*count])).unwrap_or(0);
     let Some((last, earlier)) = now[known..].split_last() else { return Vec::new() };
-    let steps = Vec::from_iter(earlier.iter().filter_map(|line| line.strip_prefix(OWN_PREFIX)));
+    let own = earlier.iter().filter_map(|line| line.strip_prefix(OWN_PREFIX));
+    // An indented line is quoted text, and the colon before it would lead to nothing.
+    let steps = Vec::from_iter(own.filter(|line| !line.starts_with(' ') && !line.ends_with(':')));
     let steps =
         steps[steps.len().saturating_sub(STEPS_MAX)..].iter().map(|step| format!("  {}", shortened(step)));
     let last = format!("  still running; last output: {}", shortened(last.trim_start_matches(OWN_PREFIX)));
@@ -406,6 +408,7 @@ mod tests {
             ("", "added 3 packages\nnpm notice", "  still running; last output: npm notice"),
             ("", first, "  still running; last output: checking: a"),
             (first, first, ""),
+            ("", "stratavore: the file:\nstratavore:   checks: a\nb", "  still running; last output: b"),
             ("", "", ""),
             (
                 first,

@@ -392,7 +392,8 @@ impl<L: Lab> Setup<L> {
             return Tried { draft, proof, is_by_agent: false };
         }
         let place = if means.is_container { "container" } else { "sandbox" };
-        self.lab.say(&format!("testing this configuration in a fresh {place}:\n{}", draft.text.trim_end()));
+        let indented = draft.text.trim_end().replace('\n', "\n  ");
+        self.lab.say(&format!("testing this configuration in a fresh {place}:\n  {indented}"));
         let before = before.map(|tried| (&tried.draft, &tried.proof));
         let extent = Extent { formats: draft.text != existing, ..extent.clone() }.after(before, &draft);
         let mut proof = loop {
