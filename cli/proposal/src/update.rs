@@ -177,7 +177,8 @@ impl<'a> Editor<'a> {
         }
         self.add_setup();
         // A file without a record may install in any way.
-        for difference in differences.iter().filter(|_| self.record.is_some()) {
+        let has_record = self.record.is_some();
+        for difference in differences.iter().filter(|_| has_record) {
             let outcome = match *difference {
                 Difference::NewInstall(identity) => self.add_install(identity),
                 Difference::RemovedInstall(identity) => self.remove_install(identity),

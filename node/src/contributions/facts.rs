@@ -36,18 +36,20 @@ fn name_of(person: &Actor) -> String {
     if let Actor::User(name) = person { name.to_string() } else { String::new() }
 }
 
+fn answer_to(state: &State, id: &str) -> Option<Answer> {
+    let question = state.question(id)?;
+    let answer = question.answer.clone()?;
+    Some(Answer {
+        question: question.id.clone(),
+        person: name_of(&answer.by?),
+        choice: answer.choice,
+        text: answer.text,
+    })
+}
+
 pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contribution, now: Millis) -> Facts {
     let row = state.contribution(&contribution.id);
-    let question = row.and_then(|row| state.question(&row.question));
-    let answer = question.and_then(|question| {
-        let answer = question.answer.clone()?;
-        Some(Answer {
-            question: question.id.clone(),
-            person: name_of(&answer.by?),
-            choice: answer.choice,
-            text: answer.text,
-        })
-    });
+    let answer = row.and_then(|row| answer_to(state, &row.question));
     let session = session_of(state, project, contribution).map(|session| {
         let mut usage = Usage::default();
         let mut pricing = Pricing::Listed;

@@ -262,15 +262,7 @@ impl History {
                 self.report_id = Some(report.id);
                 self.commit_message = report.statement.commit_message;
             }
-            Record::Assessment(assessment) => {
-                let is_new =
-                    |opinion: &&Opinion| opinion.problem.is_none() && Some(*opinion) != self.opinion.as_ref();
-                if let Some(opinion) = assessment.opinion.as_ref().filter(is_new) {
-                    self.opinion = Some(opinion.clone());
-                    self.is_opinion_sent = false;
-                }
-                self.assessment = Some(*assessment);
-            }
+            Record::Assessment(assessment) => self.set_assessment(*assessment),
             Record::TestChanges(changes) => self.test_changes = *changes,
             Record::Change(event) => match *event {
                 Event::Lost(what) => self.lost_work = Some(what),
@@ -283,6 +275,16 @@ impl History {
             | Record::Definition(_)
             | Record::LastReports(_) => {}
         }
+    }
+
+    fn set_assessment(&mut self, assessment: Assessment) {
+        let is_new =
+            |opinion: &&Opinion| opinion.problem.is_none() && Some(*opinion) != self.opinion.as_ref();
+        if let Some(opinion) = assessment.opinion.as_ref().filter(is_new) {
+            self.opinion = Some(opinion.clone());
+            self.is_opinion_sent = false;
+        }
+        self.assessment = Some(assessment);
     }
 
     /// Call it when the journal of the current run has no more lines.

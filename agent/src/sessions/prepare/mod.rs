@@ -60,6 +60,9 @@ struct Preparation<'a> {
     merged_commit: Option<String>,
 }
 
+const AFTER_LACK_OF_MEMORY: &str =
+    "the session was stopped because its host ran short of memory, and is now resuming";
+
 /// Prepares the run, and returns its plan marked as ready.
 pub(super) async fn prepare(
     sessions: &Arc<Sessions>,
@@ -105,9 +108,7 @@ pub(super) async fn prepare(
     create_sandbox_dirs(session_dir, &preparation.plan).await?;
     progress.time(Phase::Conversation, preparation.restore_transcripts()).await?;
     if preparation.plan.after_lack_of_memory {
-        preparation.show_and_record_note(
-            "the session was stopped because its host ran short of memory, and is now resuming".into(),
-        );
+        preparation.show_and_record_note(AFTER_LACK_OF_MEMORY.into());
     }
     Box::pin(preparation.announce_push(&mut journal)).await?;
     let is_same_tree = Box::pin(preparation.prepare_tree(&journal)).await?;

@@ -48,18 +48,7 @@ impl Preparation<'_> {
         if (journal.previous_run.is_none() || self.merge.is_some()) && self.plan.preview.is_none() {
             self.record_baseline(journal).await;
         }
-        if let Some(merge) = self.merge.take() {
-            self.plan.work.terms.conflicts = merge.conflicts;
-            self.plan.work.terms.merge_notes = merge.notes;
-        }
-        if journal.terms.as_ref() != Some(&self.plan.work.terms) {
-            self.records.push(Record::Terms(self.plan.work.terms.clone().into()));
-        }
-        self.records.push(Event::Run(self.plan.work.describe_run(&self.plan.start)).into());
-        self.records.extend(self.plan.work.merged.as_ref().map(|pull| Event::Merged(pull.number).into()));
-        let target =
-            self.plan.work.target.clone().filter(|target| journal.change.target.as_ref() != Some(target));
-        self.records.extend(target.map(|target| Event::Target(target).into()));
+        self.record_terms(journal);
         let (tree, owner) = (self.plan.start.tree.clone(), self.session_dir.owner.clone());
         if !self.session_dir.owns_tree(&tree) {
             return Ok(());
@@ -92,7 +81,8 @@ impl Preparation<'_> {
                     .err();
             }
             if !recipe.is_proof && !beside.is_empty() {
-                problem = problem.or(owner.place_stored(tree.clone(), beside).err());
+                let placed = owner.place_stored(tree.clone(), beside);
+                problem = problem.or_else(|| placed.err());
             }
             let has_setup = recipe.settings.has_setup()
                 || recipe.is_proof
@@ -124,6 +114,21 @@ impl Preparation<'_> {
             self.plan.recipe.retry = self.plan.start.retry;
         }
         Ok(())
+    }
+
+    fn record_terms(&mut self, journal: &Journal) {
+        if let Some(merge) = self.merge.take() {
+            self.plan.work.terms.conflicts = merge.conflicts;
+            self.plan.work.terms.merge_notes = merge.notes;
+        }
+        if journal.terms.as_ref() != Some(&self.plan.work.terms) {
+            self.records.push(Record::Terms(self.plan.work.terms.clone().into()));
+        }
+        self.records.push(Event::Run(self.plan.work.describe_run(&self.plan.start)).into());
+        self.records.extend(self.plan.work.merged.as_ref().map(|pull| Event::Merged(pull.number).into()));
+        let target =
+            self.plan.work.target.clone().filter(|target| journal.change.target.as_ref() != Some(target));
+        self.records.extend(target.map(|target| Event::Target(target).into()));
     }
 
     /// A setup task has its own proofs, and a preview has no checks.

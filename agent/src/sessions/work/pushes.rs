@@ -44,7 +44,8 @@ impl Push {
 
     /// Its tip, while it is neither merged nor refused.
     fn waiting(&self) -> Option<&str> {
-        self.get(PushRef::Tip).filter(|_| self.get(PushRef::Merged).or(self.get(PushRef::Refused)).is_none())
+        self.get(PushRef::Tip)
+            .filter(|_| self.get(PushRef::Merged).is_none() && self.get(PushRef::Refused).is_none())
     }
 
     fn set(&self, git: Git<'_>, name: PushRef, commit: &str) -> io::Result<()> {

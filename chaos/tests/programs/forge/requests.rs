@@ -176,7 +176,7 @@ fn a_remark_becomes_a_rule_in_the_pull_request(kind: Kind) {
     assert!(farm.await_comment(pull.number, "Which?").contains("No rule was recorded"));
     farm.await_ready(&name);
     farm.await_session(&name, "closed", |session| session["closed"] == true);
-    farm.cli(&["run", "-c", &name, "Remember that tests never sleep"]);
+    farm.cli(&["run", "-c", &name, "Remember that tests never sleep"]).ok();
     assert_eq!(
         await_file(&farm, &pull.branch, "AGENTS.md", "sleep"),
         "# Notes\n\nBe brief.\n\n## Rules\n\n- module state has a leading underscore\n- Sort all imports.\n- tests never sleep\n"

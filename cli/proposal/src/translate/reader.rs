@@ -15,7 +15,7 @@ use crate::pattern::{is_command, is_in, mentions};
 use crate::services::Service;
 use crate::shell::{self, Statement};
 use crate::tree::Tree;
-use crate::{Omission, Package, Reason, Script, containers, installers, stacks, versions};
+use crate::{Omission, Package, Reason, containers, installers, stacks, versions};
 
 const LINT_LINES_MAX: usize = 20;
 const ACTIONS_MAX: usize = 100;

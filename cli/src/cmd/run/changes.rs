@@ -59,7 +59,11 @@ impl Changes {
     pub(super) fn to_request(&self, message: &str) -> ContinueTaskRequest {
         ContinueTaskRequest {
             message: message.into(),
-            purpose: self.push.clone().map(push::purpose).or(self.plan.then_some(Purpose::Plan(true))),
+            purpose: self
+                .push
+                .clone()
+                .map(push::purpose)
+                .or_else(|| self.plan.then_some(Purpose::Plan(true))),
             model: self.model.clone(),
             cost_limit_micro_usd: self.cost_limit_micro_usd,
             max_runtime_ms: self.max_runtime.map(super::to_millis),

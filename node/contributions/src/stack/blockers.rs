@@ -99,8 +99,10 @@ impl After {
         setting: &Setting,
     ) -> Self {
         let reference = setting.dialect().reference(named.id);
-        let is_about_pull_request =
-            row.map_or(here == ThreadId::pull_request(here.number), |row| row.notes.is_about_pull_request);
+        let is_about_pull_request = row.map_or_else(
+            || here == ThreadId::pull_request(here.number),
+            |row| row.notes.is_about_pull_request,
+        );
         if is_about_pull_request {
             return Self::Refused(texts::NOT_THE_BOTS.into());
         }

@@ -12,7 +12,8 @@ fn working() -> Scene {
 
 #[test]
 fn g5_a_comment_joins_only_a_guarded_run_of_the_same_person() {
-    let cases: [(&str, fn(&mut Session), bool); 6] = [
+    type Edit = fn(&mut Session);
+    let cases: [(&str, Edit, bool); 6] = [
         ("@bot wrong file", |_| {}, true),
         ("@bot wrong file, see ![this](a.png)", |_| {}, false),
         ("@bot wrong file", |session| session.is_guarded = false, false),

@@ -19,7 +19,7 @@ fn position(row: &Contribution) -> usize {
 
 /// Returns whether there is a conflict.
 fn update(state: &mut State, row: &Contribution, setting: &Setting, has_model: bool) -> bool {
-    let branch = Some(row.status.branch.as_str()).filter(|_| !row.status.pushed.is_empty());
+    let branch = (!row.status.pushed.is_empty()).then_some(row.status.branch.as_str());
     let repository = state.stacks.as_mut().expect("stacks");
     repository.update(position(row), branch, &row.commit_rules(setting), &state.branches, has_model)
 }
