@@ -490,9 +490,8 @@ impl SessionRun {
         for message in &given {
             super::images::fetch_all(&self.gateway, &self.session_dir, &message.text).await;
         }
-        let pushes =
-            Box::pin(super::pushes::receive(&self.gateway, &self.session_dir, self.work_tree(), &given))
-                .await?;
+        let receive = super::pushes::receive(&self.gateway, &self.session_dir, self.work_tree(), &given);
+        let pushes = Box::pin(receive).await?;
         let was_given = !given.is_empty();
         let hand_over = move |run: &Self, journal: &mut Journal| {
             for push in pushes {
@@ -504,10 +503,8 @@ impl SessionRun {
             journal.sync()?;
             let is_answer = !messages.is_empty() || (is_last && !was_given);
             if is_answer {
-                run.session_dir.owner.hand_messages(
-                    run.session_dir.coding_agent_home(),
-                    Handed { ticket, messages, has_more },
-                )?;
+                let home = run.session_dir.coding_agent_home();
+                run.session_dir.owner.hand_messages(home, Handed { ticket, messages, has_more })?;
                 run.wake_sandbox();
             }
             Ok(is_answer)

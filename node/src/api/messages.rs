@@ -183,6 +183,12 @@ impl Api {
                     message: "the session's host has not begun to start it yet".into(),
                 });
             }
+            // As a signal it would end a task that it is only meant to interrupt.
+            Destination::Undecided { .. } if data.contains(&CTRL_C) => {
+                return Err(ApiError::HostUnavailable {
+                    message: "the session's host has not said yet how it takes Ctrl-C".into(),
+                });
+            }
             _ => return self.type_input(caller, request, audit_action).await,
         };
         if data.is_empty() {

@@ -61,7 +61,7 @@ impl Task {
         }
         let Self { start, user_input, .. } = self;
         has_message.store(user_input.mail.queue.has_waiting(), Ordering::Relaxed);
-        let (working, ended) = std::sync::mpsc::channel::<()>();
+        let (working, ended) = std::sync::mpsc::sync_channel::<()>(0);
         let listen = move || {
             while ended.try_recv() != Err(std::sync::mpsc::TryRecvError::Disconnected) {
                 user_input.read_typed(start);

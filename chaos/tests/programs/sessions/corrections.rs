@@ -83,8 +83,11 @@ fn assert_is_corrected_and_interrupted(farm: &SessionFarm, name: &str, word: &st
     let correction = format!("run: touch second; sleep 1000 # {word}");
     let sent = farm.cli(&["run", "-c", name, "-d", &correction]).ok();
     assert!(sent.stderr.contains("with its next tool call"), "{sent}");
-    await_held(farm, name);
-    farm.beside(name, "touch go");
+    // A chat with Codex does not wait for the end of the call.
+    farm.beside(
+        name,
+        r#"until test -e second || grep -q 'held":."' ../agent/run/mail-asking.json; do sleep 0.1; done; touch go"#,
+    );
     await_file(farm, name, "second");
     assert_eq!(farm.session(name)["turns"], 0);
     let last = format!("say: Stopped at {word}.");
