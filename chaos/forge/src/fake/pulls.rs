@@ -157,16 +157,10 @@ impl Repository {
             }
             "pulls/request-reviewers" => {
                 for login in items(&call.body["reviewers"]).iter().map(text) {
-                    require(
-                        self.collaborators.contains_key(login),
-                        422,
-                        "Reviews may only be requested from collaborators.",
-                    )?;
-                    require(
-                        issue.fields["user"] != user(login),
-                        422,
-                        "Review cannot be requested from pull request author.",
-                    )?;
+                    let is_member = self.collaborators.contains_key(login);
+                    require(is_member, 422, "Reviews may only be requested from collaborators.")?;
+                    let is_other = issue.fields["user"] != user(login);
+                    require(is_other, 422, "Review cannot be requested from pull request author.")?;
                     pull.reviewers.retain(|other| *other != user(login));
                     pull.reviewers.push(user(login));
                 }
@@ -181,16 +175,10 @@ impl Repository {
                     as_writer?;
                 }
                 if let Some(base) = call.body["base"].as_str() {
-                    require(
-                        issue.fields["state"] == "open",
-                        422,
-                        "Cannot change the base branch of a closed pull request.",
-                    )?;
-                    require(
-                        self.heads.contains_key(base),
-                        422,
-                        &format!("Proposed base branch '{base}' was not found"),
-                    )?;
+                    let is_open = issue.fields["state"] == "open";
+                    require(is_open, 422, "Cannot change the base branch of a closed pull request.")?;
+                    let unknown = format!("Proposed base branch '{base}' was not found");
+                    require(self.heads.contains_key(base), 422, &unknown)?;
                     pull.base = base.into();
                     issue.touch();
                 }

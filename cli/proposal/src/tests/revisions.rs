@@ -7,7 +7,7 @@ fn a_failing_lint_is_given_up_and_the_tests_never() {
     assert_eq!(proposal.without(&proposal.check_commands()), None);
     let second = proposal.without(&proposal.check_commands()[..1]).unwrap();
     assert_is_read_back(&second);
-    assert_shows(&second, &["cargo test --no-fail-fast --features a # These fail"]);
+    assert_shows(&second, &["cargo test --features a --no-fail-fast # These fail"]);
     assert_eq!(second.without(&second.check_commands()), None);
     assert_eq!(second.without(&["the services".into()]), None);
 }

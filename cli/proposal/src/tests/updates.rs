@@ -302,8 +302,8 @@ fn a_version_file_is_read_as_people_save_it_or_its_fault_is_named() {
 #[test]
 fn an_update_follows_the_installation_steps_of_ci_and_keeps_other_steps() {
     let first = with_ci(CI).update("").unwrap().text;
-    let with_own_step = first.replacen("- npm ci", "- npm ci\n    - ./mine", 1);
-    let edited = first.replacen("- npm ci", "- npm ci --mine", 1);
+    let with_own_step = first.replacen("setup: npm ci", "setup:\n    - npm ci\n    - ./mine", 1);
+    let edited = first.replacen("setup: npm ci", "setup: npm ci --mine", 1);
     let forced = CI.replace("npm ci", "npm ci --force");
     let generating = CI.replace("- run: npm ci", "- run: npm ci\n      - run: npm install -g left-pad");
     for (file, ci, expected) in [
@@ -321,5 +321,5 @@ fn a_file_of_a_project_without_tests_is_outdated_once_it_has_some() {
     let file = of(&[("README.md", "")]).with_record("").unwrap();
     assert_eq!(differences(&file, &[("README.md", "")]), "");
     assert_eq!(differences(&file, &[PACKAGE]), "the repository now has tests");
-    assert_updates(&file, &[PACKAGE], &["npm test"]);
+    assert!(assert_updates(&file, &[PACKAGE], &[]).contains("npm test"));
 }

@@ -96,6 +96,7 @@ pub struct Push {
 
 /// How a checkpoint stands to its [`Target`].
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "it is returned, and never kept in a collection")]
 pub enum Examination {
     /// Its files differ from its HEAD, or a merge is unfinished.
     Uncommitted,
