@@ -167,7 +167,11 @@ fn a_project_without_tests_says_so_once() {
 
 #[test]
 fn a_label_sets_the_project_up_and_the_file_is_offered_as_a_pull_request() {
-    let farm = ForgeFarm::start(start(), TestForge::start(Kind::Gitea), &FILES);
+    // Gitea would wait for a runner of a workflow, but ignores this file.
+    let (ci_file, ci) = (".gitlab-ci.yml", "test: {script: [python3 -B -m unittest]}\n");
+    let mut files = FILES;
+    files[0] = (ci_file, ci);
+    let farm = ForgeFarm::start(start(), TestForge::start(Kind::Gitea), &files);
     let (_, session) = farm.assign("Add a note", "run: touch note ;; say: Added.");
     let pull = farm.await_ready(&session);
     assert!(pull.body.contains("unittest") && !pull.body.contains("No checks"), "{}", pull.body);
@@ -180,7 +184,12 @@ fn a_label_sets_the_project_up_and_the_file_is_offered_as_a_pull_request() {
     farm.repo.merge("writer", offer.number);
     await_setup(&api, "committed", "web-setup");
 
-    farm.repo.commit("writer", "main", "Lint", &[(WORKFLOW, &[CI, LINT_JOB].concat())]);
+    farm.repo.commit(
+        "writer",
+        "main",
+        "Lint",
+        &[(ci_file, &format!("{ci}lint: {{script: [sh lint.sh]}}\n"))],
+    );
     farm.assign("Add another", "run: touch another ;; say: Added.");
     let update = farm.await_ready("web-setup-2");
     assert!(farm.repo.file(&update.branch, ".stratavore.yaml").unwrap().contains("sh lint.sh"));

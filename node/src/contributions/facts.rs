@@ -23,6 +23,8 @@ use crate::sessions::check_runs::needs_model_key;
 use crate::sessions::merged::merged_pull;
 
 const PROGRESS_MINUTES: u64 = 10;
+/// Until an upgrade is finalized, each comment gets the run of its own that a leader of release 0.6.0 expects (rule P22).
+const CORRECTIONS_VERSION: u32 = 11;
 
 pub(super) fn session_of<'a>(
     state: &'a State,
@@ -100,7 +102,8 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
                 }),
             is_sandboxed: session.spec.isolation.is_sandboxed(),
             is_guarded: session.spec.is_guarded(),
-            takes_corrections: mailbox::takes_messages(state, session)
+            takes_corrections: state.is_version_at_least(CORRECTIONS_VERSION)
+                && mailbox::takes_messages(state, session)
                 && crate::sessions::mail::host_delivers_corrections(state, session),
             threads: crate::forges::threads_of(&session.spec),
             has_model: session.spec.has_coding_agent(),

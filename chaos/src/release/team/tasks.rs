@@ -26,6 +26,7 @@ pub(super) fn run(scenario: &mut Scenario) {
     scenario.farm.secret("ANTHROPIC_API_KEY", KEY);
     scenario.gives("secrets set", "COLOUR --plain", "green");
     scenario.does("init", &format!("--project {PROJECT} --yes"));
+    scenario.farm.line(&format!("sessions delete {PROJECT}-setup --yes"));
 
     for (name, script, code, what) in [
         (FAILED, "run: echo 'echo 0' >app", 10, "run, after a failed check"),

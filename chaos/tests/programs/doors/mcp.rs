@@ -40,17 +40,18 @@ fn a_client_starts_asks_reads_and_stops_claude_and_cannot_answer_its_question() 
     let still = client.tool("wait_for_session", json!({"session": "helper", "wait_seconds": 2}));
     assert_eq!(still["session"]["state"], "waiting", "{still}");
     farm.say("helper", "yes");
-    farm.await_turn("helper", 2);
+    // The queued message joins the turn after that tool call.
+    farm.await_turn("helper", 1);
     let done = client.tool("wait_for_session", json!({"session": "helper", "wait_seconds": WAIT}));
     assert_eq!((&done["done"], &done["answer"]), (&json!(true), &json!("Heard: yes")), "{done}");
 
     let heard =
         client.tool("ask_session", json!({"session": "helper", "message": HOSTILE, "wait_seconds": WAIT}));
     assert_eq!(heard["answer"], format!("Heard: {}", HOSTILE.replace(['\r', '\x10'], "")), "{heard}");
-    assert_eq!(heard["session"]["turns"], 3, "a multi-line message must count as one turn");
+    assert_eq!(heard["session"]["turns"], 2, "a multi-line message must count as one turn");
     let read = client.tool("read_session", json!({"session": "helper", "diff": true}));
     let roles: Vec<_> = read["messages"].as_array().unwrap().iter().map(|said| text(said, "role")).collect();
-    assert_eq!(roles[..4], ["person", "tool", "result", "agent"], "{read}");
+    assert_eq!(roles[..5], ["person", "tool", "result", "person", "agent"], "{read}");
     assert_eq!(read["diff"]["files"], json!([{"path": "copy", "kind": "added"}]));
     assert!(text(&read["diff"], "patch").contains("+uncommitted"), "{read}");
 

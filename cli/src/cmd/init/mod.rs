@@ -48,7 +48,9 @@ pub(crate) struct InitArgs {
     /// Never ask the coding agent, even if the draft fails or leaves out a gate of CI.
     #[arg(long, conflicts_with_all = ["repair", "repair_limit"])]
     no_repair: bool,
-    /// The most that the coding agent may cost, in dollars; 5 unless the cluster sets another limit.
+    #[arg(
+        help = "The most that the coding agent may cost, in dollars. The cluster can set another default [default: 5]"
+    )]
     #[arg(long, value_name = "USD", value_parser = stratavore_settings::amount::parse_cost_limit)]
     repair_limit: Option<u64>,
     /// Accept that this test suite or lint of CI does not run, so that results no longer warn about it.

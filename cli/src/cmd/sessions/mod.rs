@@ -60,16 +60,16 @@ struct Filter {
     #[arg(long, value_name = "TIME", value_parser = parse_point_in_time)]
     since: Option<i64>,
     /// Only sessions that were last active before this time.
-    #[arg(long, value_name = "TIME", value_parser = parse_point_in_time, help_heading = "More filters")]
+    #[arg(long, value_name = "TIME", value_parser = parse_point_in_time, help_heading = "Filter options")]
     before: Option<i64>,
     /// Only sessions with a message that contains all these words.
     #[arg(long, value_name = "WORDS", num_args = 1..)]
     search: Vec<String>,
     /// The 20 sessions that are most like this session or text, the best first.
-    #[arg(long, value_name = "SESSION|TEXT", num_args = 1.., conflicts_with = "search", add = complete::sessions(), help_heading = "More filters")]
+    #[arg(long, value_name = "SESSION|TEXT", num_args = 1.., conflicts_with = "search", add = complete::sessions(), help_heading = "Filter options")]
     like: Vec<String>,
     /// Only the N most recently active; 0 for all. The default is 100 for a table on a terminal without --since, and otherwise all.
-    #[arg(long, value_name = "N", conflicts_with = "like", help_heading = "More filters")]
+    #[arg(long, value_name = "N", conflicts_with = "like", help_heading = "Filter options")]
     limit: Option<u32>,
 }
 
