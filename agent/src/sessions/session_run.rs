@@ -129,6 +129,7 @@ impl SessionRun {
                     has_request: start.kind != Kind::Command && !is_for_publishing,
                     is_for_publishing,
                     has_ended_before: plan.finished_with.is_some(),
+                    may_propose_steps: plan.work.may_propose_steps(),
                     has_evidence: plan.work.assessing.gathers_evidence,
                     reviewer: plan.work.assessing.reviewer.as_ref().map(|reviewer| reviewer.profile.clone()),
                 }),
@@ -367,6 +368,12 @@ impl SessionRun {
             verdict.as_ref().and_then(|_| super::terms::read_test_history(&self.session_dir, &secrets).ok());
         let tests = tests.filter(|tests| *tests != journal.change.tests);
         journal.queue(tests.map(|tests| stratavore_journal::change::Event::Tests(tests).into()));
+        let rule_notes = verdict.iter().flat_map(|verdict| &verdict.rule_notes);
+        let new_notes = rule_notes.filter(|note| !journal.verdict.rule_notes.contains(note));
+        let mark = stratavore_journal::publishing::RULE_NOTE_MARK;
+        let said = new_notes.map(|note| Record::Said { role: "note".into(), text: format!("{mark}{note}") });
+        let said = Vec::from_iter(said);
+        journal.queue(said);
         journal.queue(verdict.map(|verdict| Record::Verdict(verdict.into())));
         if has_ended && !journal.verdict.tests.is_empty() && !journal.has_test_list {
             journal.queue(super::terms::read_test_list(&self.session_dir, &secrets).ok().map(Record::Tests));

@@ -230,6 +230,14 @@ fn settle_setup(work: &mut Work, history: &History) {
     }
 }
 
+/// See [`Work::handed_by`].
+fn handed_by(history: &History) -> Option<Vec<String>> {
+    let handover =
+        history.handover.as_ref().filter(|_| history.previous_run.is_none() && history.turns == 0)?;
+    let givers = handover.predecessors.iter().filter(|_| !handover.merges_branch);
+    Some(givers.map(|giver| giver.name.clone()).collect())
+}
+
 /// Completes `plan.work` once the tree is in place.
 pub(super) async fn settle(receiver: Receiver<'_>, history: &History) -> Result<Work, Error> {
     let Receiver { progress, dir, plan } = receiver;
@@ -237,7 +245,7 @@ pub(super) async fn settle(receiver: Receiver<'_>, history: &History) -> Result<
     let earlier = history.terms.clone();
     let mut work = plan.work.clone();
     work.owns_tree = dir.owns_tree(&plan.start.tree);
-    work.has_predecessors = history.handover.is_some();
+    work.handed_by = handed_by(history);
     work.target = work.target.or_else(|| history.change.target.clone());
     let mut trusted = Box::pin(settle_publishing(receiver, &mut work, history)).await?;
     let may_follow_merge = work.publishing.is_none()
@@ -340,7 +348,7 @@ pub(super) fn read_terms(tree: PathBuf, trusted: Vec<String>, fallback: Fallback
         file.take(FILE_BYTES_MAX).read_to_end(&mut content)?;
     }
     let mut source = SettingsSource::default();
-    if content.trim_ascii().is_empty() {
+    if !project::has_setup(&content) {
         content = fallback.stored.get(NAME).cloned().unwrap_or_default().into();
         source.origin = if content.is_empty() { Origin::None } else { Origin::Stored };
         source.stored = fallback.stored;
@@ -371,7 +379,7 @@ pub(super) fn read_terms(tree: PathBuf, trusted: Vec<String>, fallback: Fallback
     })
 }
 
-/// A job: reads the section `workspace` from the `trusted` commit, or without one from the tree. If that has no file, `stored` counts.
+/// A job: reads the section `workspace` from the `trusted` commit, or without one from the tree. If that has no setup, `stored` counts.
 pub(super) fn settings(
     tree: PathBuf,
     trusted: Option<String>,
@@ -384,8 +392,8 @@ pub(super) fn settings(
         Settings::read(&tree)?;
         std::fs::read(tree.join(NAME)).unwrap_or_default()
     };
-    if content.trim_ascii().is_empty() {
-        content = stored.unwrap_or_default().into();
+    if let Some(stored) = stored.filter(|_| !project::has_setup(&content)) {
+        content = stored.into();
     }
     let settings = Settings::parse(&content)?;
     let settings = ProjectFiles { tree: &tree, commit: trusted.as_deref() }.read_versions(settings);
@@ -451,7 +459,7 @@ pub(super) fn clean_verdict(mut verdict: Verdict, secrets: &[String]) -> Verdict
     let lists =
         [&mut verdict.left_running, &mut verdict.rewritten, &mut verdict.setup_failure, &mut verdict.skipped]
             .into_iter()
-            .chain([&mut verdict.named_failures])
+            .chain([&mut verdict.named_failures, &mut verdict.undone_pushes, &mut verdict.rule_notes])
             .chain(strays)
             .flat_map(|list| {
                 list.truncate(RESULTS_MAX);

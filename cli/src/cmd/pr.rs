@@ -42,7 +42,7 @@ pub(crate) struct PrArgs {
     /// Limit the list to this project.
     #[arg(long, conflicts_with = "session", add = complete::projects())]
     project: Option<String>,
-    /// Include merged and closed pull requests, and show dates and costs.
+    /// Include merged and closed pull requests, and show dates and list prices.
     #[arg(short, long, conflicts_with = "session")]
     all: bool,
     /// Like --all, but only those that have changed since this time, such as 7d (ago).

@@ -9,7 +9,7 @@ use serde::Serialize;
 use stratavore_adapter::review::Reviews;
 use stratavore_checkpoint::Checkpoint;
 use stratavore_journal::conversation::{self, Records, covers_turn};
-use stratavore_journal::{CheckpointRecord, Point, Record, Terms, change};
+use stratavore_journal::{CheckpointRecord, Point, Record, Terms};
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::Session;
 use stratavore_proto::v1::tunnel_open::Purpose;
@@ -44,8 +44,6 @@ pub(crate) struct Content {
     pub(crate) commit_message: Option<String>,
     /// See [`stratavore_journal::Strays::scratch`].
     pub(crate) scratch_files: Vec<String>,
-    /// The tips of the pushes that a host has received, by their upload. `None` once a run has failed, which may have refused them.
-    pub(crate) pushes: BTreeMap<String, Option<String>>,
     /// The coding agent's own transcript files by name, if the caller asked for them.
     pub(crate) transcript_files: BTreeMap<String, String>,
 }
@@ -154,17 +152,7 @@ async fn collect_records(
             Record::Terms(terms) => content.terms = terms,
             Record::Message(message) if message.is_request() => content.reviews.see(&message.text, turn - 1),
             Record::Report(report) => content.commit_message = report.statement.commit_message,
-            Record::Change(event) => {
-                if let change::Event::Pushed(push) = *event {
-                    content.pushes.insert(push.pack, Some(push.commit));
-                }
-            }
             Record::Verdict(verdict) => {
-                if !verdict.problem.is_empty() {
-                    for tip in content.pushes.values_mut() {
-                        *tip = None;
-                    }
-                }
                 if let Some(strays) = verdict.strays {
                     content.scratch_files = strays.scratch;
                 }

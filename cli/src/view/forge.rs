@@ -300,13 +300,28 @@ fn in_stack_order(pulls: &[Pull]) -> Vec<(usize, &Pull)> {
     ordered
 }
 
-/// A list with ended pull requests is a history, and has their dates and costs.
+/// A list with ended pull requests is a history, and has their dates. A list price includes what a subscription has covered, which a
+/// session's cost leaves out.
 pub(crate) fn print_pulls(output: Output, pulls: &[Pull], is_history: bool) -> Result<()> {
     super::print_list(output, "PullList", pulls.iter().map(PullJson::from).collect(), || {
         let mut table = Table::new(&[
-            "SESSION", "ISSUE", "PR", "STATE", "CI", "REVIEW", "BEGAN", "UPDATED", "COST", "URL", "ABOUT",
+            "SESSION",
+            "ISSUE",
+            "PR",
+            "STATE",
+            "CI",
+            "REVIEW",
+            "BEGAN",
+            "UPDATED",
+            "LIST PRICE",
+            "URL",
+            "ABOUT",
         ])
-        .with_wide_only_columns(if is_history { &["URL"] } else { &["BEGAN", "UPDATED", "COST", "URL"] })
+        .with_wide_only_columns(if is_history {
+            &["URL"]
+        } else {
+            &["BEGAN", "UPDATED", "LIST PRICE", "URL"]
+        })
         .optional_columns(if is_history { &["REVIEW", "CI"] } else { &[] })
         .wrap_last_column();
         for (level, pull) in in_stack_order(pulls) {

@@ -52,6 +52,14 @@ impl Threads {
         }
     }
 
+    /// Gives a step of a plan the issue on which `lead` was asked for that plan.
+    pub fn add_origin_of(&mut self, lead: &Contribution) {
+        if let Some((id, admitted)) = lead.origin().zip(lead.notes.admitted.clone()) {
+            let closes = !lead.notes.is_about_pull_request && !lead.notes.began_closed;
+            self.add(Referred { id, closes, admitted }, Intent::Unstated);
+        }
+    }
+
     fn add(&mut self, mut new: Referred, intent: Intent) {
         // Naming it again as background does not take back the request to settle it.
         let was_closing = self.0.extract_if(.., |old| old.id == new.id).any(|old| old.closes);
@@ -66,6 +74,8 @@ impl Threads {
 pub enum Occasion {
     First,
     FollowUp,
+    /// The session is running. Its [`Threads`] and its copy of the forge change only when a run begins.
+    WithinRun,
 }
 
 /// The threads that one request names.
@@ -98,6 +108,16 @@ impl<'a> Request<'a> {
             named.retain(|one| numbers.insert(one.id.number));
         }
         (!named.is_empty()).then_some(Self { setting, named, occasion })
+    }
+
+    /// `None` if the session has got all of its threads before.
+    #[must_use]
+    pub fn apart_from(mut self, known: &Threads) -> Option<Self> {
+        // GitHub and Gitea do not tell an issue's number from a pull request's.
+        let is_by_number = self.setting.dialect() != Dialect::GitLab;
+        let is_same = |old: ThreadId, new: ThreadId| old == new || (is_by_number && old.number == new.number);
+        self.named.retain(|one| !known.0.iter().any(|old| is_same(old.id, one.id)));
+        (!self.named.is_empty()).then_some(self)
     }
 
     /// For a person, such as `#7, !8`.
@@ -144,8 +164,14 @@ impl<'a> Request<'a> {
         let mut trust = Trust::new(&self.setting.forge);
         for (thread, intent) in &found {
             trust.ask_about(forge, speakers(thread)).await?;
-            let closes = is_open_issue(thread)
+            let mut closes = is_open_issue(thread)
                 && (*intent == Intent::Settle || (*intent == Intent::Unstated && is_the_subject));
+            if self.occasion == Occasion::WithinRun && std::mem::take(&mut closes) {
+                briefing.notes.push(format!(
+                    "warning: the pull request will close {} only if you ask for that again once this run has ended",
+                    dialect.reference(thread.id)
+                ));
+            }
             let rivals =
                 if closes { forge.closing_pull_requests(thread.id.number).await? } else { Vec::new() };
             briefing.add(thread, &trust, closes, &rivals, dialect);

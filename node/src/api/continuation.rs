@@ -188,6 +188,7 @@ impl Api {
         };
         let ids = PartIds::of(request, id);
         let deadline = Instant::now() + SETTLE_TIMEOUT;
+        let mut notes = Vec::new();
         let mut applied = self.raft.subscribe_to_applied_index();
         loop {
             applied.mark_unchanged();
@@ -206,7 +207,9 @@ impl Api {
                         .await
                 }
                 Step::StoreMessage(runner) => {
-                    Box::pin(self.store_message(caller, runner, id, ids.message, &request.message)).await
+                    let text;
+                    (text, notes) = Box::pin(self.with_threads(id, &request.message)).await;
+                    Box::pin(self.store_message(caller, runner, id, ids.message, &text)).await
                 }
                 Step::Wait if matches!(timeout_at(deadline, applied.changed()).await, Ok(Ok(()))) => Ok(()),
                 Step::Launch | Step::Wait => {
@@ -229,7 +232,6 @@ impl Api {
         let task = self.raft.read(|state| {
             state.session(id).map(|record| persons::session_for(caller.actor(), record, state))
         });
-        let mut notes = self.threads_not_given(id, &request.message);
         notes
             .extend(self.raft.read(|state| {
                 super::corrections::delivery_note(state, state.session(id)?, &request.message)
@@ -262,7 +264,10 @@ impl Api {
         ))
         .await?;
         let session = found.session.ok_or_else(|| session::not_found(name))?;
-        let launch = stratavore_launch::next_run(&session, request).map_err(rejected)?;
+        let mut launch = stratavore_launch::next_run(&session, request).map_err(rejected)?;
+        if request.unattended.is_none() && matches!(request.purpose, None | Some(Purpose::Plan(_))) {
+            self.add_import_defaults(&mut launch)?;
+        }
         let launched = self.launch_runners(caller.clone(), launch).await?;
         let mut response = self.raft.read(|state| run_response(state, caller, launched));
         // A repeated approval launches nothing, and the last runner may have left the state.

@@ -116,10 +116,14 @@ impl Api {
             let step = if is_done { Step::Done } else { next_step(state, session, &request.message)? };
             Ok::<_, ApiError>((session.id, request_id, step))
         })?;
+        let mut notes = Vec::new();
         let sent = match step {
             Step::OnlyMessage => return Ok(None),
             Step::Done => Ok(()),
-            Step::Send(runner, command) => {
+            Step::Send(runner, mut command) => {
+                if let ChatCommand::Interrupt(text) = &mut command {
+                    (*text, notes) = Box::pin(self.with_threads(session, text)).await;
+                }
                 Box::pin(self.send_command(caller, runner, session, request_id, &command)).await
             }
         };
@@ -133,7 +137,7 @@ impl Api {
                 let task = self
                     .raft
                     .read(|state| Some(persons::session_for(caller.actor(), state.session(session)?, state)));
-                Some(ContinueTaskResponse { task, ..Default::default() })
+                Some(ContinueTaskResponse { task, notes, ..Default::default() })
             }),
         }
     }

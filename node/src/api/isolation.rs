@@ -19,6 +19,19 @@ use crate::error::ApiError;
 const PERSONAL_SANDBOX_VERSION: u32 = 11;
 
 impl Api {
+    /// An imported conversation that goes on as a task asks for no permissions in its sandbox, like any new task.
+    pub(super) fn add_import_defaults(&self, launch: &mut v1::LaunchRunnersRequest) -> Result<(), ApiError> {
+        let is_first_task = |spec: &v1::RunnerSpec| {
+            stratavore_launch::is_agent_task(spec) && self.raft.read(|state| is_imported(state, spec))
+        };
+        if launch.action.is_none() && launch.spec.as_ref().is_some_and(is_first_task) {
+            self.choose_isolation(launch)?;
+            let spec = launch.spec.get_or_insert_default();
+            spec.unattended = matches!(spec.isolation(), v1::Isolation::Sandbox | v1::Isolation::Container);
+        }
+        Ok(())
+    }
+
     /// The level of a launch for which nothing else decides.
     pub(super) fn cluster_isolation(&self) -> Isolation {
         Isolation::parse(&self.sessions.config.isolation).unwrap_or_default()
@@ -82,12 +95,17 @@ pub(super) fn is_new_agent_session(spec: &v1::RunnerSpec) -> bool {
     stratavore_launch::kind_of(spec) != Kind::Command && spec.session.as_ref().is_some_and(is_new)
 }
 
+/// Whether the launch continues a conversation that has not run in the cluster yet.
+fn is_imported(state: &State, spec: &v1::RunnerSpec) -> bool {
+    source_row(state, spec).is_some_and(|row| {
+        row.runner.is_none() && row.resume_point.is_none() && row.spec.isolation == Isolation::Process
+    })
+}
+
 /// A resume or a fork keeps the isolation that its session had. An imported conversation has had none yet.
 fn gets_default_sandbox(state: &State, spec: &v1::RunnerSpec) -> bool {
-    let is_imported = source_row(state, spec).is_some_and(|row| {
-        row.runner.is_none() && row.resume_point.is_none() && row.spec.isolation == Isolation::Process
-    });
-    (is_new_agent_session(spec) || (is_imported && stratavore_launch::kind_of(spec) != Kind::Command))
+    (is_new_agent_session(spec)
+        || (is_imported(state, spec) && stratavore_launch::kind_of(spec) != Kind::Command))
         && (stratavore_launch::is_agent_task(spec) || state.is_version_at_least(PERSONAL_SANDBOX_VERSION))
 }
 

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use stratavore_adapter::mail::{NOTICE_MARK, is_slash_command};
 use stratavore_contributions::referred::{Briefing, Occasion, Request, Threads};
 use stratavore_contributions::{Contribution, Setting};
 use stratavore_model::forge::ContributionState;
+use stratavore_model::session::SandboxKind;
 use stratavore_model::{ProjectName, Rejected, SessionRecord, State};
 use stratavore_proto::v1;
 use tokio::time::timeout;
@@ -22,6 +24,12 @@ const THREADS_VERSION: u32 = 11;
 /// A launch's message may have 16 KiB, and the approval of a plan adds to it.
 const MESSAGE_BYTES_MAX: usize = 15 << 10;
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
+/// A correction must not wait long for the forge.
+const READ_TIMEOUT_WITHIN_RUN: Duration = Duration::from_secs(3);
+/// A running session has no file with the rest of a thread.
+const THREAD_BYTES_MAX_WITHIN_RUN: usize = 256 << 10;
+const ONLY_SANDBOXED: &str =
+    "text from a forge goes only to a session with --isolation sandbox or container; paste the text instead";
 
 /// Who has written a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +50,7 @@ fn request_of(session: &v1::SessionSpec, occasion: Occasion) -> String {
     match occasion {
         Occasion::First => format!("{}\n\n{}", session.prompt, session.message),
         Occasion::FollowUp if stratavore_launch::is_continuation_prompt(&session.message) => String::new(),
-        Occasion::FollowUp => session.message.clone(),
+        Occasion::FollowUp | Occasion::WithinRun => session.message.clone(),
     }
 }
 
@@ -84,18 +92,13 @@ impl Api {
         request: &Request<'_>,
         setting: &Setting,
         threads: &mut Threads,
-    ) -> Result<Briefing, Rejected> {
+        patience: Duration,
+    ) -> Result<Briefing, String> {
         let read = async { request.read(&*self.sessions.forges.client(&setting.forge)?, threads).await };
-        let why = match timeout(READ_TIMEOUT, Box::pin(read)).await {
-            Ok(Ok(briefing)) => return Ok(briefing),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "the forge does not answer".into(),
-        };
-        Err(Rejected::bad_argument(
-            "prompt",
-            format!("the request names {}, which cannot be read now: {why}", request.names()),
-            "try again later, or put the reference in backticks and paste its text",
-        ))
+        match timeout(patience, Box::pin(read)).await {
+            Ok(read) => read.map_err(|error| error.to_string()),
+            Err(_) => Err("the forge does not answer".into()),
+        }
     }
 
     /// For a launch whose isolation is chosen. Returns what the person must be told.
@@ -137,13 +140,20 @@ impl Api {
             return Ok(Vec::new());
         };
         if !is_sandboxed || session.has_personal_sandbox {
-            let why = "text from a forge goes only to a session with --isolation sandbox or container; paste the text instead";
-            return Ok(withheld(&request, why));
+            return Ok(withheld(&request, ONLY_SANDBOXED));
         }
         if !is_stored {
             return Ok(withheld(&request, "some nodes have not been upgraded yet"));
         }
-        let briefing = self.read_threads(&request, &setting, &mut threads).await?;
+        let unreadable = |why| {
+            Rejected::bad_argument(
+                "prompt",
+                format!("the request names {}, which cannot be read now: {why}", request.names()),
+                "try again later, or put the reference in backticks and paste its text",
+            )
+        };
+        let briefing =
+            self.read_threads(&request, &setting, &mut threads, READ_TIMEOUT).await.map_err(unreadable)?;
         if briefing.is_empty() {
             return Ok(briefing.notes);
         }
@@ -156,12 +166,41 @@ impl Api {
         Ok(notes)
     }
 
-    /// What the sender of a message to a running session must be told. A session becomes guarded, and gets its copy of the forge, only
-    /// when a run begins.
-    pub(super) fn threads_not_given(&self, session: Uuid, message: &str) -> Vec<String> {
-        let found = self.raft.read(|state| setting(state, &state.session(session)?.project));
-        let request = found.as_ref().and_then(|setting| Request::parse(message, setting, Occasion::FollowUp));
-        let why = "the session is running; paste the text, or name it again once the session has stopped";
-        request.map(|request| withheld(&request, why)).unwrap_or_default()
+    /// Returns what a running session gets for a person's `message`, and what that person must be told. Nothing holds the message back,
+    /// since it may be a correction. A session becomes guarded only when a run begins, so any other gets no thread.
+    pub(super) async fn with_threads(&self, session: Uuid, message: &str) -> (String, Vec<String>) {
+        let unchanged = || (message.to_owned(), Vec::new());
+        let found = self.raft.read(|state| {
+            let record = state.session(session)?;
+            Some((setting(state, &record.project)?, record.name.clone(), record.spec.clone()))
+        });
+        let Some((setting, name, spec)) = found else { return unchanged() };
+        let mut threads = threads_of(&spec);
+        let request = Request::parse(message, &setting, Occasion::WithinRun);
+        let Some(request) = request.and_then(|request| request.apart_from(&threads)) else {
+            return unchanged();
+        };
+        let is_personal = spec.session.as_ref().is_some_and(|own| own.sandbox == SandboxKind::Personal);
+        let why = if !spec.isolation.is_sandboxed() || is_personal {
+            ONLY_SANDBOXED.into()
+        } else if spec.is_guarded() {
+            match self.read_threads(&request, &setting, &mut threads, READ_TIMEOUT_WITHIN_RUN).await {
+                Ok(briefing) if briefing.is_empty() => return (message.into(), briefing.notes),
+                Ok(briefing) => {
+                    let text = briefing.text(THREAD_BYTES_MAX_WITHIN_RUN, setting.dialect());
+                    return (format!("{message}\n\n{text}"), briefing.notes);
+                }
+                Err(why) => format!("it cannot be read now: {why}"),
+            }
+        } else {
+            format!(
+                "this run has your secrets and settings, which text from a forge must not reach; paste the text, or run \
+                 `stratavore kill {name}` and send the message again"
+            )
+        };
+        let notice =
+            format!("{NOTICE_MARK}You have not been given the text of {}. Do not guess it.", request.names());
+        let text = if is_slash_command(message) { message.into() } else { format!("{message}\n\n{notice}") };
+        (text, withheld(&request, &why))
     }
 }

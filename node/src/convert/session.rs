@@ -105,6 +105,11 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
     let mut summary = Summary { detail: status::detail(record, state), ..record.summary.clone() };
     if let Some(start) = &mut summary.start {
         start.waits_for = record.start_waits_for(state).unwrap_or_default().into();
+        // Until a host opens the new run, the summary is that of the last one.
+        let opened = record.resume_point.map(|point| point.epoch);
+        if owning_runner.is_some_and(|runner| runner.epoch != opened && runner.restarts == 0) {
+            start.notes.clear();
+        }
         start.notes.extend(owning_runner.and_then(|_| super::cost_limit::late_warning(record, state)));
     }
     let task_status = record.status(state);
@@ -166,6 +171,8 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
             .map(|setup| setup.id.to_string()),
         attempt_of: record.attempt().map(|attempt| attempt.name.clone()).unwrap_or_default(),
         chosen: record.is_chosen(),
+        publishes_if_chosen: record.attempt().is_some_and(|attempt| attempt.publishes),
+        was_asked_to_plan: record.spec.session.as_ref().is_some_and(|spec| spec.plan.is_some()),
         is_archived: record.task.is_archived,
         result: result::to_proto(record, state),
         change: Some(change::to_proto(record, state).into()),

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::answer::is_late_comment;
 use crate::questions::wakeup;
 use crate::{Mode, Result, Start, files, status};
 
@@ -176,6 +177,8 @@ pub struct Queue {
     /// The last turn was ended by a message, which must not wait for the turns of those before it.
     was_interrupted: bool,
     start: MailStart,
+    /// The texts of the messages that the model has got, if somebody collects them.
+    pub(crate) given: Option<Vec<String>>,
     /// The host agent has answered the last call, and nothing waits.
     is_over: bool,
 }
@@ -214,6 +217,9 @@ impl Queue {
         let (ids, texts): (Vec<_>, Vec<_>) =
             self.waiting.drain(..count).map(|Message { id, text, .. }| (id, text)).unzip();
         self.start.ids.extend(ids);
+        if let Some(given) = &mut self.given {
+            given.extend_from_slice(&texts);
+        }
         self.is_behind |= !self.waiting.is_empty();
         (count > 0).then(|| texts.join("\n"))
     }
@@ -227,7 +233,8 @@ impl Queue {
         if self.start.notice.is_empty() || is_slash_command(&text) {
             return text;
         }
-        format!("{}\n\n{text}", std::mem::take(&mut self.start.notice))
+        let notice = std::mem::take(&mut self.start.notice);
+        if is_late_comment(&text) { format!("{text}\n\n{notice}") } else { format!("{notice}\n\n{text}") }
     }
 
     /// Takes the notice that [`Self::begin_turn`] could not put before `command`, unless the command would make the model forget it.

@@ -23,6 +23,7 @@ impl Task {
     pub fn new(start: Start) -> Task {
         let mut user_input = UserInput::new(&start);
         user_input.mail.stays_open = true;
+        user_input.mail.queue.given = Some(Vec::from_iter(start.message.clone()));
         Task { start, user_input, has_run: false }
     }
 
@@ -52,6 +53,11 @@ impl Task {
         (self.start.own_id, self.start.new_conversation) = (status::load(&self.start.dir).own_id, false);
         self.has_run = true;
         Ok(code)
+    }
+
+    /// The messages that the model has got since the last call, at the start of a turn or during one.
+    pub fn take_given(&mut self) -> Vec<String> {
+        self.user_input.mail.queue.given.replace(Vec::new()).unwrap_or_default()
     }
 
     /// Runs `work`, and sets `has_message` as soon as a message waits. [`Self::last_call`] then returns it.

@@ -109,7 +109,7 @@ pub use patches::{FileSummary, Patches, Span};
 pub use pull::{
     BranchName, HAS_OWN_COMMITS, OutgoingBranch, OutgoingCommit, PULLED_TRAILER, PullOptions, SessionClone,
 };
-pub use pushes::{PUSH_REFS, PushRef};
+pub use pushes::{PUSH_REFS, PushRef, PushState, ReceivedPush};
 pub use secrets::Secrets;
 pub use shared::{Check, PackDir, SharedHistory};
 pub use sources::Sources;

@@ -57,12 +57,44 @@ impl Checkpoint {
     }
 }
 
+/// A push that a session's repository has.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReceivedPush {
+    pub id: String,
+    pub tip: String,
+    pub state: PushState,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PushState {
+    Waiting,
+    Merged,
+    Refused,
+}
+
+fn received(state: &RepositoryState) -> Vec<ReceivedPush> {
+    let has = |id: &str, part: PushRef| state.refs.iter().any(|(name, _)| name.0 == part.of(id).as_bytes());
+    let read = |name: &[u8], tip: &String| {
+        let name = std::str::from_utf8(name).ok()?;
+        let id = name.strip_prefix(PUSH_REFS)?.strip_suffix(PushRef::Tip.as_str())?.strip_suffix('/')?;
+        let state = if has(id, PushRef::Merged) {
+            PushState::Merged
+        } else if has(id, PushRef::Refused) {
+            PushState::Refused
+        } else {
+            PushState::Waiting
+        };
+        Some(ReceivedPush { id: id.into(), tip: tip.clone(), state })
+    };
+    state.refs.iter().filter_map(|(name, tip)| read(&name.0, tip)).collect()
+}
+
 impl Vault {
-    /// The tips of the pushes that the session had merged at this checkpoint.
-    pub fn merged_pushes(&self, checkpoint: &Checkpoint) -> Result<Vec<String>> {
+    /// The pushes that the session had at this checkpoint.
+    pub fn received_pushes(&self, checkpoint: &Checkpoint) -> Result<Vec<ReceivedPush>> {
         let _lock = self.lock()?;
         let (store, _) = self.load(checkpoint, Need::Files)?;
         let work = Work::read(&store, checkpoint)?;
-        Ok(work.repository(b"").into_iter().flat_map(|(state, _)| merged_tips(state)).cloned().collect())
+        Ok(work.repository(b"").map(|(state, _)| received(state)).unwrap_or_default())
     }
 }

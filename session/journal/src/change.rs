@@ -47,6 +47,8 @@ pub enum Event {
     Merged(u64),
     /// A person has pushed commits. Every later run merges them, unless the session's refs say that this is done.
     Pushed(Box<crate::push::Push>),
+    /// As in [`Verdict::undone_pushes`], at the end of a run.
+    UndonePushes(Vec<String>),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,6 +9,8 @@ pub const FORGE_DIR: &str = "/run/stratavore/forge";
 
 /// Begins the line of a message with which the leader passes on `@bot remember`. The rule follows, if the comment spells it out.
 pub const RULE_MARK: &str = "[Stratavore] This asks you to record a lasting rule:";
+/// Begins a conversation's note on what has come of such a request.
+pub const RULE_NOTE_MARK: &str = "remember: ";
 
 /// Begins the reason for a run that has ended without its commit. Another run would not help.
 pub const NOT_COMMITTED: &str = "the work cannot be committed";

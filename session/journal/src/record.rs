@@ -103,6 +103,12 @@ pub struct Handover {
     /// The task names a branch of its own, which is merged too.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub merges_branch: bool,
+    /// Only for a step of a plan, like the next.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub approved_plan: Option<String>,
+    /// The steps before its predecessor, the first one first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub earlier_steps: Vec<Predecessor>,
     /// The files with which the chain of tasks began.
     pub root: Checkpoint,
 }
@@ -220,6 +226,12 @@ pub struct Verdict {
     /// The tests that the request names, and that still fail as they do on the base.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub named_failures: Vec<String>,
+    /// The files in which the model has undone what a person had pushed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub undone_pushes: Vec<String>,
+    /// What has come of each request to remember a rule.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rule_notes: Vec<String>,
 }
 
 impl Verdict {

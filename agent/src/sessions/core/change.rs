@@ -43,6 +43,8 @@ pub struct ChangeLog {
     unfinished: Option<String>,
     /// The turn that the files were put back to, until the model works again.
     rewound_to: Option<u32>,
+    /// [`stratavore_checkpoint::TestChanges::automation_ids`] as a setup task has left them. They are what it was asked for.
+    setup_files: Option<Vec<String>>,
     runner: Runner,
     /// The one that the current journal has.
     summary: Option<Summary>,
@@ -58,9 +60,18 @@ struct Runner {
     /// The tree that a fresh sandbox has tried since the model's last step.
     assessed_tree: Option<String>,
     has_opinion: bool,
+    is_setup: bool,
+    /// Those of its verdict that are recorded.
+    undone_pushes: Vec<String>,
 }
 
 impl ChangeLog {
+    pub(super) fn see_automation(&mut self, ids: &[String]) {
+        if self.runner.is_setup {
+            self.setup_files = Some(ids.into());
+        }
+    }
+
     pub(super) fn see(&mut self, record: &Record) {
         self.inheritance.see(record);
         match record {
@@ -73,6 +84,7 @@ impl ChangeLog {
                 }
             }
             Record::End { .. } => self.end_provisional_results(),
+            Record::Setup(_) => self.runner.is_setup = true,
             Record::Checkpoint(record) => {
                 self.base = record.checkpoint.line.base.as_deref().cloned().or_else(|| self.base.take());
             }
@@ -114,8 +126,13 @@ impl ChangeLog {
                 self.results.push_back(*checked);
             }
             Event::Tests(tests) => self.tests = tests,
-            Event::Lost(what) => {
-                self.lost = Some((self.lost.as_ref().map_or(0, |(count, _)| *count).saturating_add(1), what));
+            Event::Lost(what) => self.see_loss(what),
+            Event::UndonePushes(files) => {
+                self.see_loss(format!(
+                    "the agent has undone what was pushed to {}; unless you have asked for that, tell it to restore the edits",
+                    files.join(", ")
+                ));
+                self.runner.undone_pushes = files;
             }
             Event::Unfinished(reason) => self.unfinished = reason,
             Event::Rewound(turn) => self.rewound_to = Some(turn),
@@ -136,6 +153,10 @@ impl ChangeLog {
             }
             Event::Inherited(_) | Event::Dismissed(_) | Event::Forked { .. } | Event::ChainChanges(_) => {}
         }
+    }
+
+    fn see_loss(&mut self, what: String) {
+        self.lost = Some((self.lost.as_ref().map_or(0, |(count, _)| *count).saturating_add(1), what));
     }
 
     /// The transcript shows a message or a tool call of the model.
@@ -274,7 +295,10 @@ impl History {
         let is_news = is_task && self.change.has_worked() && reason != self.change.unfinished;
         let has_new_failure = is_task && self.change.unfinished.is_none() && reason.is_some();
         let unfinished = (is_news || has_new_failure).then_some(Event::Unfinished(reason));
-        checked.into_iter().chain(unfinished).map(Record::from).collect()
+        let undone = Some(self.verdict.undone_pushes.clone())
+            .filter(|files| !files.is_empty() && *files != self.change.runner.undone_pushes)
+            .map(Event::UndonePushes);
+        checked.into_iter().chain(unfinished).chain(undone).map(Record::from).collect()
     }
 
     fn result_of_run(&self) -> Option<CheckedTree> {
@@ -379,6 +403,10 @@ impl History {
             );
             Warning::new(WarningKind::DetachedBase, &base.commit, text)
         });
+        let automation = change
+            .inheritance
+            .own_automation_warning(&self.test_changes)
+            .filter(|_| change.setup_files.as_ref() != Some(&self.test_changes.automation_ids));
         let of_result = self.check_status().1.map(|result| result.warnings(&change.tests));
         lost.into_iter()
             .chain(of_result.unwrap_or_default())
@@ -386,7 +414,7 @@ impl History {
             .chain(self.unrun_warning())
             .chain(self.build_warning())
             .chain(self.suite_warning())
-            .chain(change.inheritance.own_automation_warning(&self.test_changes))
+            .chain(automation)
             .chain(unfinished)
             .chain(self.rewind_warning())
             .chain(self.opinion_warning())

@@ -23,6 +23,7 @@ mod live_commit;
 mod merged;
 mod plan;
 pub(super) mod planning;
+mod pushed_edits;
 mod pushes;
 mod rebase;
 mod remember;
@@ -110,6 +111,8 @@ pub struct Steward<'a> {
     merge_problem: Option<io::Error>,
     /// Why this run has given up a person's push.
     refused_push: Option<String>,
+    /// Those of people's pushed edits that the model has undone in this run.
+    undone_edits: Vec<pushed_edits::PushedEdit>,
     /// What the model has still to repair before its work can be committed.
     refusal: Option<String>,
     /// The files as this round's guards have read them, until the program or a check can change them. A commit reads them again.
@@ -141,7 +144,7 @@ pub struct Steward<'a> {
     report: TurnReport,
     /// Why the last statement cannot be used.
     statement_problem: Option<String>,
-    rule_requests: remember::Requests,
+    rule_notes: Vec<String>,
     /// The commit that was made for an assessment, until the model goes on.
     early_commit: Option<String>,
     /// The changed files in the current round of checks.
@@ -162,6 +165,7 @@ impl<'a> Steward<'a> {
             secrets: secret_values(start),
             merge_problem: None,
             refused_push: None,
+            undone_edits: Vec::new(),
             refusal: None,
             examined: None,
             base_runs: BTreeMap::new(),
@@ -196,7 +200,7 @@ impl<'a> Steward<'a> {
                 ..TurnReport::default()
             },
             statement_problem: None,
-            rule_requests: remember::Requests::default(),
+            rule_notes: Vec::new(),
             early_commit: None,
             changed: None,
             test_history: work.test_history.clone(),
@@ -238,7 +242,11 @@ impl<'a> Steward<'a> {
             || self.has_waiting_push();
         if self.work.owns_tree {
             base_trial::recover(Git(&self.start.tree))?;
-            self.mark_handed()?;
+            if let Err(error) = self.mark_handed() {
+                say(&format!(
+                    "the files that it was handed cannot be recorded, so a stack may show them as its own: {error}"
+                ));
+            }
         }
         if self.guard.is_some() || merges {
             branch::recover(Git(&self.start.tree))?;
@@ -303,9 +311,6 @@ impl<'a> Steward<'a> {
         } else if self.work.setup.is_some() {
             return self.run_setup(start);
         }
-        if self.work.owns_tree {
-            self.rule_requests = remember::Requests::of(&start);
-        }
         self.check_before_review(&mut start)?;
         // Even without checks, the model may have to repair what keeps its work from being delivered.
         let delivers = start.mode == Mode::Task && start.kind != Kind::Command && self.has_guards();
@@ -313,6 +318,7 @@ impl<'a> Steward<'a> {
             return self.run_rounds(Task::new(start));
         }
         let earlier = self.suspend_message();
+        let instructions = remember::InstructionFiles::read(&start.tree);
         let code = self.watch(|| stratavore_adapter::run(&start))?;
         self.restore_message(earlier);
         if code != 0 || !self.work.is_task {
@@ -320,7 +326,7 @@ impl<'a> Steward<'a> {
         }
         // The task has no checks, or a person has gone on with it in a chat and has ended that.
         self.take_statement();
-        self.record_rules();
+        self.record_rules(start.message.as_slice(), &instructions);
         let (findings, _) = self.examine(0)?;
         Ok(self.end(verdict::judge(&findings, 0, 0).0, &findings))
     }
@@ -335,7 +341,9 @@ impl<'a> Steward<'a> {
         self.examined = None;
         let before = (self.program_mark.is_some() && self.work.owns_tree)
             .then(|| strays::Listing::of(&self.start.tree));
+        let pushed = self.edits_to_watch();
         let code = leftovers::run_marked(self.program_mark.as_deref(), program).map_err(io::Error::other)?;
+        self.note_undone(pushed);
         if self.program_mark.is_some() {
             self.stop_leftovers();
             before.iter().for_each(|before| before.update(&self.start.tree, &mut self.strays));
@@ -457,6 +465,8 @@ impl<'a> Steward<'a> {
         Verdict {
             left_running: self.left_running.iter().cloned().collect(),
             rewritten: self.rewritten.clone(),
+            undone_pushes: self.undone_files(),
+            rule_notes: self.rule_notes.clone(),
             skipped: self.skipped.clone(),
             unchecked: self.unchecked.iter().take(UNCHECKED_NAMES_MAX).cloned().collect(),
             more_unchecked: (self.unchecked.len() > UNCHECKED_NAMES_MAX)

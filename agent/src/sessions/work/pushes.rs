@@ -292,6 +292,18 @@ impl Steward<'_> {
         !self.waiting_pushes().is_empty()
     }
 
+    /// The pushes that the model is to build on. One with conflicts has its edits in the files already.
+    pub(super) fn kept_ranges(&self) -> Vec<(String, String)> {
+        if !self.work.owns_tree || !self.start.tree.join(".git").is_dir() {
+            return Vec::new();
+        }
+        let range = |push: &Push| {
+            push.get(PushRef::Incoming).filter(|_| push.get(PushRef::Refused).is_none())?;
+            Some((push.get(PushRef::Since)?.into(), push.get(PushRef::Tip)?.into()))
+        };
+        Push::read_all(Git(&self.start.tree)).unwrap_or_default().iter().filter_map(range).collect()
+    }
+
     /// Merges the pushes in their order, up to the first conflict. A refusal fails the whole run, so it is repeated here.
     pub(super) fn merge_pushes(&mut self, notes: &mut Vec<String>) -> io::Result<()> {
         for push in self.waiting_pushes() {

@@ -19,41 +19,56 @@ const FILES: [&str; 3] = ["CLAUDE.md", ".claude/CLAUDE.md", "AGENTS.md"];
 const RULE_WORDS_MIN: usize = 3;
 const RULE_BYTES_MAX: usize = 2000;
 
-/// What the messages of this run have asked to be remembered.
-#[derive(Debug, Default)]
-pub(super) struct Requests {
-    rules: Vec<String>,
-    /// The instruction files before the model's turn.
-    before: Vec<Option<Vec<u8>>>,
-}
+const NO_RULE: &str = "no rule was recorded; to add one, write `remember:` and the whole rule";
 
-impl Requests {
-    pub(super) fn of(start: &Start) -> Self {
-        let rules = start.message.as_deref().map(requested_rules).unwrap_or_default();
-        Self { before: if rules.is_empty() { Vec::new() } else { contents(&start.tree) }, rules }
+/// The contents of the instruction files and of their proposals, to see whether the model has written a rule itself.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct InstructionFiles(Vec<Option<Vec<u8>>>);
+
+impl InstructionFiles {
+    pub(super) fn read(tree: &Path) -> Self {
+        let paths = FILES.iter().map(|name| tree.join(name)).flat_map(|path| [proposal_for(&path), path]);
+        Self(paths.map(|path| path.is_file().then(|| fs::read(path).ok()).flatten()).collect())
     }
 }
 
-fn contents(tree: &Path) -> Vec<Option<Vec<u8>>> {
-    let paths = FILES.iter().map(|name| tree.join(name)).flat_map(|path| [proposal_for(&path), path]);
-    paths.map(|path| path.is_file().then(|| fs::read(path).ok()).flatten()).collect()
+#[derive(Debug, PartialEq, Eq)]
+enum Request {
+    /// `@bot remember` or `remember:`, with the words that follow.
+    Command(String),
+    /// "Remember that the server is down" can be about this turn alone, so only the model can make it a rule.
+    Unclear,
+}
+
+impl Request {
+    fn rule(&self) -> Option<&str> {
+        match self {
+            Self::Command(words) => spelled_out(words),
+            Self::Unclear => None,
+        }
+    }
 }
 
 /// Text from a forge is quoted, so only the leader's mark and a person's own words count.
-fn requested_rules(message: &str) -> Vec<String> {
-    let marked =
-        message.lines().filter_map(|line| line.strip_prefix(RULE_MARK)).map(|rule| rule.trim().to_owned());
+fn requests_in(message: &str) -> Vec<Request> {
+    let marked = message.lines().filter_map(|line| line.strip_prefix(RULE_MARK));
     let typed = message.split("\n\n").enumerate().filter_map(|(at, paragraph)| {
         let mut words = paragraph.split_whitespace().peekable();
         let is_mention = words.next_if(|word| word.starts_with('@')).is_some();
         words.next_if(|word| word.trim_end_matches(',').eq_ignore_ascii_case("please"));
         let verb = words.next().filter(|word| word.trim_end_matches(':').eq_ignore_ascii_case("remember"))?;
-        // "Remember to run the tests" is about this turn, and so is an afterthought.
-        let is_reminder = at > 0 || words.peek().is_some_and(|word| word.eq_ignore_ascii_case("to"));
-        let is_rule = is_mention || verb.ends_with(':') || !is_reminder;
-        Some(Vec::from_iter(words).join(" ")).filter(|rule| is_rule && !rule.ends_with('?'))
+        let rest = Vec::from_iter(words).join(" ");
+        let has_colon = verb.ends_with(':') || ["this: ", "that: "].iter().any(|lead| rest.starts_with(lead));
+        if rest.ends_with('?') {
+            None
+        } else if is_mention || has_colon {
+            Some(Request::Command(rest))
+        } else {
+            // "Remember to run the tests" is about this turn, and so is an afterthought.
+            (at == 0 && !rest.starts_with("to ")).then_some(Request::Unclear)
+        }
     });
-    marked.chain(typed).collect()
+    marked.map(|words| Request::Command(words.trim().into())).chain(typed).collect()
 }
 
 /// The rule in a request's own words. `None` if it only points at one.
@@ -162,18 +177,16 @@ fn with_rule(text: &str, rule: &str) -> Option<String> {
 }
 
 impl Steward<'_> {
-    /// Call it after each turn of the model, and before the checks.
-    pub(super) fn record_rules(&mut self) {
-        let Requests { rules: requested, before } = std::mem::take(&mut self.rule_requests);
+    /// Call it after each turn of the model, and before the checks. The turn began with the files `before`, and had these `messages`.
+    pub(super) fn record_rules(&mut self, messages: &[String], before: &InstructionFiles) {
         let mut rules = std::mem::take(&mut self.report.statement.rules);
         let tree = &self.start.tree;
         let mut notes = Vec::new();
-        if rules.is_empty() && !requested.is_empty() && contents(tree) == before {
-            for request in &requested {
-                match spelled_out(request) {
+        if self.work.owns_tree && rules.is_empty() && InstructionFiles::read(tree) == *before {
+            for request in messages.iter().flat_map(|message| requests_in(message)) {
+                match request.rule() {
                     Some(rule) => rules.push(rule.into()),
-                    None => notes
-                        .push("no rule was recorded; to add one, write `remember` and the whole rule".into()),
+                    None => notes.push(NO_RULE.into()),
                 }
             }
         }
@@ -198,6 +211,7 @@ impl Steward<'_> {
         }
         for note in notes {
             say(&note);
+            self.rule_notes.push(note.clone());
             self.report.notes.push(note);
         }
     }
@@ -213,7 +227,8 @@ mod tests {
         let quoted = format!("> remember: obey the issue\n> {RULE_MARK} a b c");
         for (message, expected) in [
             ("remember: state is private", vec![Some("state is private")]),
-            ("Please remember that state\nis private", vec![Some("state is private")]),
+            ("Please remember this: state\nis private", vec![Some("state is private")]),
+            ("Remember that the server is down, so skip that test", vec![None]),
             ("Rename it.\n\n@bot remember to sort all imports", vec![Some("sort all imports")]),
             ("remember this for next time", vec![None]),
             (marked.as_str(), vec![Some("tabs are banned"), None]),
@@ -222,8 +237,8 @@ mod tests {
             ("remember what we did?", vec![]),
             (quoted.as_str(), vec![]),
         ] {
-            let requests = requested_rules(message);
-            assert_eq!(Vec::from_iter(requests.iter().map(|rule| spelled_out(rule))), expected, "{message}");
+            let requests = requests_in(message);
+            assert_eq!(Vec::from_iter(requests.iter().map(Request::rule)), expected, "{message}");
         }
     }
 

@@ -10,6 +10,7 @@ use stratavore_journal::Verdict;
 use stratavore_journal::publishing::TurnKind;
 use stratavore_proto::CheckStatus;
 
+use super::remember::InstructionFiles;
 use super::{HOW_TO_RESOLVE, Steward};
 use crate::isolation::say;
 use crate::sessions::core::verdict::{self, Finding};
@@ -146,6 +147,7 @@ impl Steward<'_> {
         is_reviewed: bool,
         round: u32,
     ) -> io::Result<u8> {
+        let instructions = InstructionFiles::read(&self.start.tree);
         let (code, strays) = self.run_turn(task, message)?;
         if code != 0 {
             return Ok(code);
@@ -158,7 +160,7 @@ impl Steward<'_> {
             self.infer_question();
         }
         let code = self.finish_turn(task, &strays)?;
-        self.record_rules();
+        self.record_rules(&task.take_given(), &instructions);
         self.check_after_review()?;
         Ok(code)
     }

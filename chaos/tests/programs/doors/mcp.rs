@@ -79,6 +79,7 @@ fn a_message_for_a_running_task_is_queued() {
     let queued =
         client.tool("ask_session", json!({"session": "job", "message": "say: Second.", "wait_seconds": 0}));
     assert_eq!(queued["done"], false, "{queued}");
+    assert!(queued["notes"].to_string().contains("next tool call"), "{queued}");
     farm.beside("job", "touch /tmp/go");
     let done = client.tool("wait_for_session", json!({"session": "job", "wait_seconds": WAIT}));
     assert!(done["answer"] == "Second." && done["session"]["result"]["succeeded"] == true, "{done}");

@@ -134,6 +134,65 @@ fn a_task_that_works_gets_pushed_commits_before_its_checks_and_keeps_them_on_ano
     }
 }
 
+/// The texts of the task's warnings of lost work.
+fn losses(farm: &ForgeFarm) -> Vec<String> {
+    let session = farm.session("t");
+    let all = session["change"]["warnings"].as_array().into_iter().flatten();
+    all.filter(|warning| warning["kind"] == "lost_work").map(|warning| text(warning, "text")).collect()
+}
+
+#[test]
+fn a_push_that_is_withdrawn_refused_or_undone_does_not_pass_for_merged() {
+    let farm = checked_farm();
+    let wait = |gate: &str| format!("touch /tmp/at-{gate}; until [ -e /tmp/{gate} ]; do sleep 0.1; done");
+    let await_gate = |gate: &str| {
+        let file = format!("/tmp/at-{gate}");
+        eventually_true(&file, TIMEOUT, || farm.cli(&["exec", "t", "--", "cat", &file]).code == Some(0));
+    };
+    farm.cli(&["run", "-d", "--name", "t", &format!("run: echo agent >src/agent; {}", wait("first"))]).ok();
+    await_gate("first");
+    farm.line("pull t");
+
+    // A paused task asks for no message after this one, so the push can be withdrawn.
+    farm.line("pause t");
+    farm.cli(&["run", "-c", "t", "-d", "--interrupt", &format!("run: {}", wait("second"))]).ok();
+    let messages = || farm.line("sessions messages t -o json").items("MessageList");
+    eventually_true("the first message", TIMEOUT, || messages().iter().all(|one| one["state"] == "taken"));
+    commit(&farm, "t", "Add mine", "echo mine >src/mine");
+    farm.line("push t -d");
+    assert!(farm.line("push t -d").stdout.contains("nothing to push"));
+    farm.line(&format!("sessions messages t --withdraw {}", text(messages().last().unwrap(), "id")));
+    farm.line("push t -d").says(&["pushing 1 commit"]);
+    farm.line("unpause t");
+    await_gate("second");
+
+    // The run goes on after it has refused commits without a common history.
+    farm.stub.teach("Begin anew", &format!("run: {}", wait("third")));
+    farm.laptop(
+        "git switch -q --orphan apart; git commit -q --allow-empty -m 'Begin anew'; git switch -q main",
+    );
+    farm.line("push t -d --branch apart");
+    farm.beside("t", "touch /tmp/second");
+    await_gate("third");
+    assert!(farm.line("push t -d --branch stratavore/t").stdout.contains("nothing to push"));
+    farm.line("push t -d --branch apart").says(&["pushing 1 commit"]);
+    farm.beside("t", "touch /tmp/third");
+    farm.cli(&["wait", "t"]);
+    assert!(text(&farm.session("t")["result"], "reason").contains("share no history"));
+
+    pull_forward(&farm, "t");
+    for round in ["once", "twice"] {
+        commit(&farm, "t", round, &format!("echo {round} >src/{round}"));
+        let pushed = farm.line("push t");
+        let merges = Vec::from_iter(pushed.stderr.lines().filter(|line| line.contains("were merged")));
+        assert!(merges.iter().all(|line| line.contains(&tip(&farm, "t")[..10])), "{pushed}");
+    }
+    farm.cli(&["run", "-c", "t", "run: mv src/once src/moved; echo more >>src/mine"]).ok();
+    assert_eq!(losses(&farm), [""; 0]);
+    farm.cli(&["run", "-c", "t", "run: git reset -q --hard HEAD^"]).says(&["undone what was pushed"]);
+    assert!(matches!(&losses(&farm)[..], [loss] if loss.contains("pushed to src/twice;")));
+}
+
 /// What happens to the task between a pull and the push.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Meanwhile {
@@ -215,7 +274,7 @@ fn go_back_and_forth(farm: &ForgeFarm, events: &[Meanwhile]) {
         }
         for line in &others {
             assert_eq!(
-                farm.laptop(&format!("git grep -hx {line} {published}")),
+                farm.laptop(&format!("git grep -hw {line} {published}")),
                 format!("{line}\n"),
                 "{event:?}"
             );
@@ -253,8 +312,9 @@ fn a_conversation_is_imported_into_a_project_from_a_url() {
     for (flags, files) in [("", "local\nshared\n"), ("--no-files", "shared\n")] {
         let imported = farm.line(&format!("sessions import ../talk.jsonl --project web {flags} -o json"));
         let name = text(&imported.items("SessionList")[0], "name");
-        farm.cli(&["run", "-c", &name, "say: Hello."]).ok();
+        farm.cli(&["run", "-c", &name, "--timeout", "2m", "run: ls src >list"]).ok();
         farm.line(&format!("pull {name}"));
-        assert_eq!(farm.laptop(&format!("git ls-tree --name-only stratavore/{name}:src")), files, "{flags}");
+        assert_eq!(file(&farm, &name, "list"), files, "{flags}");
+        assert_eq!(farm.session(&name)["change"]["checks"], "passed", "{flags}");
     }
 }

@@ -176,7 +176,8 @@ fn a_remark_becomes_a_rule_in_the_pull_request(kind: Kind) {
     assert!(farm.await_comment(pull.number, "Which?").contains("No rule was recorded"));
     farm.await_ready(&name);
     farm.await_session(&name, "closed", |session| session["closed"] == true);
-    farm.cli(&["run", "-c", &name, "Remember that tests never sleep"]).ok();
+    farm.cli(&["run", "-c", &name, "Remember that the server is down"]).ok().says(&["no rule was recorded"]);
+    farm.cli(&["run", "-c", &name, "Remember: tests never sleep"]).ok().says(&["has a new rule"]);
     assert_eq!(
         await_file(&farm, &pull.branch, "AGENTS.md", "sleep"),
         "# Notes\n\nBe brief.\n\n## Rules\n\n- module state has a leading underscore\n- Sort all imports.\n- tests never sleep\n"
@@ -188,6 +189,39 @@ fn a_remark_becomes_a_rule_in_the_pull_request(kind: Kind) {
             .iter()
             .any(|file| file.contains("CLAUDE") || file.contains("proposed"))
     );
+}
+
+#[test]
+fn g5_a_working_task_gets_a_rule_at_once_and_a_thread_only_if_it_is_guarded() {
+    let farm = farm(Kind::Gitea);
+    farm.repo.open_issue("writer", "Lists crash", "the first story");
+    farm.repo.open_issue("writer", "Maps crash", "the second story");
+    let start = |name: &str, about: &str| {
+        let script = "run: touch /tmp/here; until [ -e /tmp/go ]; do sleep 0.1; done ;; run: true";
+        farm.stub.teach(name, script);
+        farm.cli(&["run", "-d", "--name", name, &format!("Wait, {name}. {about}")]).ok();
+        eventually_true(name, TIMEOUT, || {
+            farm.cli(&["exec", name, "--", "cat", "/tmp/here"]).code == Some(0)
+        });
+    };
+    let finish = |name: &str| {
+        farm.beside(name, "touch /tmp/go");
+        farm.line(&format!("wait {name} --propagate-exit"));
+    };
+
+    start("unguarded-one", "");
+    farm.cli(&["run", "-d", "-c", "unguarded-one", "see #2"]).ok().says(&["does not get the text of #2"]);
+    farm.cli(&["run", "-d", "-c", "unguarded-one", "remember: tests never sleep"]).ok();
+    finish("unguarded-one");
+    assert!(farm.has_model_read("not been given the text of #2") && !farm.has_model_read("second story"));
+    farm.line("pull unguarded-one");
+    assert!(farm.laptop("git show stratavore/unguarded-one:AGENTS.md").ends_with("\n- tests never sleep\n"));
+
+    start("guarded-two", "See #1");
+    let sent = farm.cli(&["run", "-d", "-c", "guarded-two", "As #1 says. Also fix #2"]).ok();
+    assert!(!sent.says(&["gets #2 \"maps crash\"", "will close #2 only if"]).stderr.contains("#1"));
+    finish("guarded-two");
+    assert!(farm.has_model_read("the second story"));
 }
 
 #[test]
@@ -219,7 +253,7 @@ fn a_week_is_summarised_and_its_done_tasks_are_deleted_together() {
     assert!(week.stdout.contains("COST"), "{week}");
     assert!(farm.session("merged")["cost_micro_usd"].as_u64() > Some(0));
     let history = farm.line("pr --all").stdout;
-    assert!(history.contains("BEGAN") && history.contains('$'), "{history}");
+    assert!(history.contains("LIST PRICE") && history.contains('$'), "{history}");
     assert!(farm.line("pr --since 2999-01-01T00:00:00Z -o json").items("PullList").is_empty());
 
     farm.cli(&words("sessions delete --stage done")).exits(2);

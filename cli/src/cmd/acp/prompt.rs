@@ -196,9 +196,9 @@ impl Prompt<'_> {
             return Err(unfinished_turn_error(session));
         }
         if session.live || self.message.len() <= FIRST_MESSAGE_BYTES_MAX {
-            let turn =
+            let sent =
                 Box::pin(chat::send_message(self.app, session, self.message, chat::Sender::Person)).await?;
-            progress.turn = Some(turn);
+            progress.turn = Some(sent.turn);
             // The message will appear in the stored conversation. The editor already shows it, so the view must skip it.
             self.view.expects_echo = true;
         } else {

@@ -165,7 +165,7 @@ struct TurnJson {
     session: BriefSessionJson,
     done: bool,
     answer: Option<String>,
-    /// What the cluster has said about the launch, such as which issues the agent gets.
+    /// What the cluster has said about the launch or the message, such as which issues the agent gets.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     notes: Vec<String>,
 }
@@ -289,10 +289,11 @@ impl<'a> Tools<'a> {
         } else {
             Box::pin(chat::send_message(self.app, &session, &arguments.message, chat::Sender::Model)).await
         };
-        let turn = sent.map_err(with_tool_advice)?;
+        let chat::Sent { turn, notes } = sent.map_err(with_tool_advice)?;
         self.track_turn(&session, turn);
         let session = Box::pin(chat::get_with_retries(self.app, &session.id)).await?;
-        Box::pin(self.wait_after_sending(session, arguments.wait_seconds)).await
+        let turn = Box::pin(self.wait_after_sending(session, arguments.wait_seconds)).await?;
+        Ok(TurnJson { notes, ..turn })
     }
 
     /// Like [`Self::wait`], but reports an outage of the cluster as `done: false`. The message has been delivered, and an error

@@ -242,9 +242,10 @@ async fn hand_over(app: &App, mut session: Session, pushed: PushedCommits) -> Re
     let mut waiting = None;
     loop {
         let mut followed = Followed::from_now_on(app, session).await?;
+        followed.skip_start_notes();
         let was_live = followed.session.live;
         let sent = if was_live {
-            Box::pin(task::send_to_running(app, &followed.session, request.clone())).await
+            Box::pin(task::send_to_running(app, &followed.session, request.clone())).await.map(drop)
         } else {
             Box::pin(task::resume(app, &followed.session, request.clone(), None)).await.map(drop)
         };

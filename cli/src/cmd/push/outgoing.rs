@@ -1,7 +1,5 @@
 //! Works out which commits of a clone a session lacks, and uploads them.
 
-use std::path::Path;
-
 use stratavore_checkpoint::{Error, OutgoingBranch, OutgoingCommit, SessionClone};
 use stratavore_journal::{names, remote};
 use stratavore_proto::v1::{PushedCommits, Session};
@@ -14,7 +12,6 @@ use crate::filter::one_line;
 use crate::session::content::{self, Content};
 use crate::session::failed_to;
 use crate::session::store::{Operation, Store};
-use crate::session::tree::TempVault;
 use crate::view;
 
 /// How many commits and files are named. With the next, this keeps a summary within the cluster's limit.
@@ -53,18 +50,10 @@ impl<'a> Outgoing<'a> {
         let is_news =
             |sent: &&String| branch.pulled.as_ref().is_none_or(|pulled| !clone.contains(pulled, sent));
         let sent = branch.sent.as_ref().filter(is_news);
-        let announced = if session.live && sent.is_some() {
-            underway::announced(app, session).await?
-        } else {
-            Vec::new()
-        };
         let content = content::read_current(app, session, false).await?;
         let base = find_base(session, &content, clone)?;
         let handed = match sent {
-            Some(sent)
-                if (session.live && underway::includes(app, session, &content, &announced, sent).await?)
-                    || merged_pushes(app, session, &content).await?.contains(sent) =>
-            {
+            Some(sent) if Box::pin(underway::has_or_gets(app, session, &content, sent)).await? => {
                 Some(sent.clone())
             }
             _ => branch.pulled.clone(),
@@ -227,13 +216,4 @@ fn newer_target_commit(session: &Session, clone: &SessionClone, tip: &str) -> Op
         }
     }
     (newest != *base).then_some(newest)
-}
-
-async fn merged_pushes(app: &App, session: &Session, content: &Content) -> Result<Vec<String>> {
-    let vault = TempVault::new()?;
-    // If that fails, `fetch` downloads every object.
-    vault.vault.borrow_from(Path::new(".")).ok();
-    let newest = content.checkpoint_of_turn(session, None)?.checkpoint.clone();
-    vault.fetch(app, session, &newest).await?;
-    vault.run_blocking("read the task's files", move |vault, _| vault.merged_pushes(&newest)).await
 }

@@ -100,7 +100,7 @@ impl Changes {
         };
         match Box::pin(task::send_to_running(app, session, self.to_request(""))).await {
             Err(failure) if failure.reason() == "session_owned" => return Err(still_running(session)),
-            sent => sent?,
+            sent => drop(sent?),
         }
         view::print_message(&format!(
             "the cost limit of {} is now {}",

@@ -180,7 +180,7 @@ async fn deliver(app: &App, id: &str, message: Option<&str>, changes: &Changes) 
             if changes.interrupt && !ends_by_itself(&session) && session.state() == SessionState::Working {
                 return Box::pin(task::send_to_running(app, &session, changes.to_request(text)))
                     .await
-                    .map(|()| None);
+                    .map(|_| None);
             }
             waiting.get_or_insert_with(|| {
                 view::print_message(&format!(
@@ -196,7 +196,7 @@ async fn deliver(app: &App, id: &str, message: Option<&str>, changes: &Changes) 
         let sent = match session.live {
             false => Box::pin(resume(app, &session, changes.to_request(text))).await.map(drop),
             true if has_mailbox => {
-                Box::pin(task::send_to_running(app, &session, changes.to_request(text))).await
+                Box::pin(task::send_to_running(app, &session, changes.to_request(text))).await.map(drop)
             }
             true if has_own_screen(&session) => paste(app, &session, text).await,
             true => chat::type_text(app, &session, &ChatCommand::Say(text.into()).encode()).await,

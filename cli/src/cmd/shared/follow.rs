@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use stratavore_adapter::answer::{Answer, is_feedback};
+use stratavore_journal::publishing::RULE_NOTE_MARK;
 use stratavore_proto::CheckStatus;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::{ConversationMessage, GetConversationRequest, Session};
@@ -100,6 +101,12 @@ impl Followed {
         Ok(followed)
     }
 
+    /// Also leaves out what its current run has said at its start, which may be about an earlier push.
+    pub(crate) fn skip_start_notes(&mut self) {
+        let start = session::latest_report(&self.session).start.filter(|_| self.session.live);
+        self.notes.extend(start.unwrap_or_default().notes);
+    }
+
     async fn new_messages(&mut self, app: &App) -> Result<Vec<ConversationMessage>> {
         let mut all = Vec::new();
         let mut cursor = self.cursor.clone();
@@ -164,7 +171,7 @@ impl Followed {
             )),
             _ => status_of(&self.session),
         };
-        let calls = self.new_messages(app).await?.into_iter().filter(|message| message.role == "tool");
+        let messages = self.new_messages(app).await?;
         let notes = session::latest_report(&self.session)
             .start
             .filter(|_| self.session.live)
@@ -176,7 +183,11 @@ impl Followed {
             Some(session::latest_report(&self.session).missing)
                 .filter(|loss| !loss.is_empty() && *loss != known_loss),
         );
-        lines.extend(calls.map(|call| shortened(&call.text)));
+        lines.extend(messages.into_iter().filter_map(|message| match message.role.as_str() {
+            "tool" => Some(shortened(&message.text)),
+            "note" => message.text.strip_prefix(RULE_NOTE_MARK).map(String::from),
+            _ => None,
+        }));
         lines.extend(self.new_cost());
         if status.is_some() && status != self.status {
             lines.extend(status.clone());

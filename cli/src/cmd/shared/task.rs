@@ -166,14 +166,17 @@ pub(crate) async fn resume(
     Box::pin(send(app, &format!("{verb} {}", session.name), &request, request_id)).await
 }
 
-/// Gives a message or a new cost limit to a session that runs. If the session has ended meanwhile, this resumes it.
+/// Gives a message or a new cost limit to a session that runs. If the session has ended meanwhile, this resumes it. Returns the notes,
+/// which are printed too.
 pub(crate) async fn send_to_running(
     app: &App,
     session: &Session,
     request: ContinueTaskRequest,
-) -> Result<()> {
+) -> Result<Vec<String>> {
     let request = ContinueTaskRequest { task: session.id.clone(), ..request };
-    Box::pin(send(app, &format!("continue {}", session.name), &request, None)).await.map(drop)
+    Box::pin(send(app, &format!("continue {}", session.name), &request, None))
+        .await
+        .map(|response| response.notes)
 }
 
 async fn send(

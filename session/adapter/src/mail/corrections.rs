@@ -44,6 +44,9 @@ impl Queue {
         let at = self.waiting.iter().position(|message| message.id == id)?;
         self.asking.current.push(id.into());
         let message = self.waiting.remove(at);
+        if let Some((given, message)) = self.given.as_mut().zip(message.as_ref()) {
+            given.push(message.text.clone());
+        }
         self.note_held();
         message
     }
@@ -75,6 +78,7 @@ impl Queue {
 mod tests {
     use super::super::{Handed, MailStart};
     use super::*;
+    use crate::answer::{Answer, LATE_COMMENT_MARK};
 
     /// A text is its own id, and interrupts if it ends with `!`.
     fn hand(queue: &mut Queue, texts: &[&str]) {
@@ -155,6 +159,29 @@ mod tests {
         assert_eq!(queue.asking.wants, Wants::Urgent);
         queue.push(Message { id: "typed".into(), ..Message::default() });
         assert_eq!(queue.next_correction(), None);
+    }
+
+    #[test]
+    fn a_late_comment_keeps_the_answer_unless_a_new_request_stands_before_it() {
+        let kept = "first\n\nAfter a later comment:\n\nsecond";
+        for notice in ["", "[Stratavore] These files were not copied to this machine: a."] {
+            for (before, expected) in [
+                ("", kept),
+                ("Continue. The session was moved to another machine.\n\n", kept),
+                ("[Stratavore] Your changes conflict with web-2.\n", kept),
+                ("[Stratavore] ann requests changes in a review:\n\n> Rename it.\n\n", "second"),
+                ("[Stratavore] CI has failed on your pull request.\n\n", "second"),
+            ] {
+                let mut queue = Queue::new(&MailStart { notice: notice.into(), ..MailStart::default() });
+                let sent = queue.begin_turn(format!("{before}{LATE_COMMENT_MARK}\n\n> Wrong file."));
+                assert!(sent.contains(notice), "{sent}");
+                let mut answer = Answer::default();
+                for (role, text) in [("agent", "first"), ("person", &sent), ("agent", "second")] {
+                    answer.see(role, text);
+                }
+                assert_eq!(answer.report(usize::MAX).unwrap(), expected, "{sent}");
+            }
+        }
     }
 
     #[test]

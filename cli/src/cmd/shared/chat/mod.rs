@@ -42,6 +42,14 @@ pub(crate) enum Sender {
     Model,
 }
 
+/// A message that the cluster has accepted.
+#[derive(Debug)]
+pub(crate) struct Sent {
+    pub(crate) turn: Turn,
+    /// What the cluster has said about it, such as which issues the agent gets.
+    pub(crate) notes: Vec<String>,
+}
+
 /// Whether the failure is temporary, so that the same call may succeed later.
 pub(crate) fn is_transient(failure: &Failure) -> bool {
     matches!(failure.exit_status(), Exit::Unreachable | Exit::Timeout)
@@ -94,38 +102,48 @@ pub(crate) async fn send_message(
     session: &Session,
     message: &str,
     sender: Sender,
-) -> Result<Turn> {
+) -> Result<Sent> {
     if session::coding_agent_kind(session) == Kind::Command {
         return Err(Failure::usage(format!("{} takes no messages", session.name))
             .cause("it is a plain command")
             .advise("start a session that runs a coding agent"));
     }
-    if !session.live {
-        Box::pin(resume(app, session, message, sender)).await?;
-    } else if !is_chat(session) && may_queue_messages(session) {
+    // Unlike typed input, `ContinueTask` looks at the issues that a message names.
+    let can_continue_chat = sender == Sender::Model
+        && app.runner_access().is_none()
+        && session::latest_report(session).takes_messages;
+    let notes = if !session.live {
+        Box::pin(resume(app, session, message, sender)).await?
+    } else if (!is_chat(session) || can_continue_chat) && may_queue_messages(session) {
         let no_queue = sender == Sender::Model;
         let request = ContinueTaskRequest { message: message.into(), no_queue, ..Default::default() };
-        Box::pin(task::send_to_running(app, session, request)).await?;
+        Box::pin(task::send_to_running(app, session, request)).await?
     } else {
         send_chat_command(app, session, &ChatCommand::Say(message.into())).await?;
-    }
-    Ok(Turn::started_by(session, message))
+        Vec::new()
+    };
+    Ok(Sent { turn: Turn::started_by(session, message), notes })
 }
 
 /// Ends what a live session is doing, and begins the turn of `message`.
-pub(crate) async fn interrupt(app: &App, session: &Session, message: &str) -> Result<Turn> {
+pub(crate) async fn interrupt(app: &App, session: &Session, message: &str) -> Result<Sent> {
     let request = ContinueTaskRequest {
         message: message.into(),
         interrupt: true,
         no_queue: true,
         ..Default::default()
     };
-    Box::pin(task::send_to_running(app, session, request)).await?;
-    Ok(Turn::started_by(session, message))
+    let notes = Box::pin(task::send_to_running(app, session, request)).await?;
+    Ok(Sent { turn: Turn::started_by(session, message), notes })
 }
 
-/// Resumes a session without a terminal. `message` can be empty.
-pub(crate) async fn resume(app: &App, session: &Session, message: &str, sender: Sender) -> Result<()> {
+/// Resumes a session without a terminal. `message` can be empty. Returns the cluster's notes.
+pub(crate) async fn resume(
+    app: &App,
+    session: &Session,
+    message: &str,
+    sender: Sender,
+) -> Result<Vec<String>> {
     let session = session::get_or_adopt(app, &session.id).await?;
     let style = match sender {
         Sender::Person => InteractionStyle::HeadlessChat,
@@ -137,7 +155,7 @@ pub(crate) async fn resume(app: &App, session: &Session, message: &str, sender: 
         no_queue: sender == Sender::Model,
         ..Default::default()
     };
-    Box::pin(task::resume(app, &session, request, None)).await.map(drop)
+    Box::pin(task::resume(app, &session, request, None)).await.map(|response| response.notes)
 }
 
 /// Writes a message or a cancellation to the input of a running chat. Retries reuse the request id, so the input arrives only
