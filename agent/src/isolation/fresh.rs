@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
+use stratavore_settings::project::Settings;
 
 use super::devcontainer::DevContainer;
 use super::sandbox::{RunDir, history_dir, read_left_file};
@@ -22,6 +23,8 @@ use crate::egress::Egress;
 
 /// In the coding agent's home of a fresh sandbox.
 pub(crate) const RESULT_FILE: &str = "trial.json";
+/// A setup task always reaches it, to try out languages and servers.
+const CONDA_HOST: &str = "conda.anaconda.org";
 
 /// What a warden needs to start fresh sandboxes from another thread. They end with its process.
 pub(crate) struct FreshSandboxes {
@@ -113,16 +116,27 @@ impl FreshSandboxes {
 
     /// What the result of a check can depend on, beside its files.
     pub(crate) fn conditions(&self) -> serde_json::Value {
-        let SandboxContext { project, recipe, subdirectory, .. } = &self.session;
+        self.conditions_with(&self.session.recipe.settings, &self.egress.rules().hosts)
+    }
+
+    /// Likewise, but equal for a setup task's proof with these `settings` and for the task that gets them.
+    pub(crate) fn conditions_of_proof(&self, settings: &Settings) -> serde_json::Value {
+        let mut hosts = self.egress.rules().hosts.clone();
+        hosts.retain(|host| host != CONDA_HOST);
+        self.conditions_with(settings, &hosts)
+    }
+
+    fn conditions_with(&self, settings: &Settings, hosts: &[String]) -> serde_json::Value {
+        let SandboxContext { project, subdirectory, .. } = &self.session;
         let variables = self.session.build_variables();
         serde_json::json!([
             project,
-            recipe.settings,
+            settings,
             subdirectory,
             variables,
             self.file.image,
             self.toolchains.variables,
-            self.egress.rules().hosts
+            hosts
         ])
     }
 }

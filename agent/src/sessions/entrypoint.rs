@@ -293,9 +293,11 @@ fn setup_steps<'a>(
 }
 
 fn read_cost_limit(tree: &Path, work: &Work, log: &mut StartLog) {
-    let stored = super::stored_setup::text_for(&work.terms, tree);
-    match stored.map_or_else(|| ProjectFile::read(tree), |text| ProjectFile::parse(&text)) {
-        Ok(file) => log.cost_limit = file.cost_per_task,
+    let of_stored = || ProjectFile::parse(&super::stored_setup::text(&work.terms)?).ok()?.cost_per_task;
+    // The task was announced with it, before anybody knew whether the setup would succeed.
+    let default = work.uses_setup.then_some(stratavore_proposal::DEFAULT_COST_LIMIT);
+    match ProjectFile::read(tree) {
+        Ok(file) => log.cost_limit = file.cost_per_task.or_else(of_stored).or(default),
         Err(why) => {
             let text = format!("no cost limit is read from .stratavore.yaml: {why}");
             log.shortfalls.push(text.clone());

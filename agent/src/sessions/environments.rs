@@ -11,6 +11,7 @@ use prost::Message;
 use stratavore_journal::names;
 use stratavore_proto::{GIT_TOKEN, v1};
 use stratavore_settings::dirs::CURRENT_EXE;
+use stratavore_settings::project::{NAME, lacks_setup};
 use tracing::warn;
 
 use super::repository::contents::{Commits, Session, Source};
@@ -231,15 +232,18 @@ impl Sessions {
         let (project, data_dir) = (order.project.clone(), self.registry.data_dir().root().to_owned());
         let rules = order.sandbox.clone().unwrap_or_default().rules.unwrap_or_default();
         let variables = order.variables.iter().map(|var| var.name.clone()).collect();
+        let mut beside = super::stored_setup::files_of(order.stored_setup.as_ref());
         let describe = move || {
+            let stored = beside.remove(NAME).filter(|_| lacks_setup(&dir.tree_dir()));
+            dir.owner.place_stored(dir.tree_dir(), beside)?;
             sandbox.pinned =
                 sandboxes::pin(&sandbox, (&dir.owner, dir.tree_dir(), None), None, Default::default())?.0;
             let (settings, inputs) = (
-                dir.owner.settings(dir.tree_dir(), None, None)?,
-                dir.owner.inputs_hash(dir.tree_dir(), None)?,
+                dir.owner.settings(dir.tree_dir(), None, stored.clone())?,
+                dir.owner.inputs_hash(dir.tree_dir(), stored.clone())?,
             );
             let (run, file) = (RunDir(dir.root.join("run")), dir.root.join("context.json"));
-            sandbox.pinned.registries = dir.owner.used_registries(dir.tree_dir(), None, None)?;
+            sandbox.pinned.registries = dir.owner.used_registries(dir.tree_dir(), None, stored)?;
             sandbox.add_registries_of_host();
             let hosts = super::used_registries::hosts_with(&rules, &sandbox.pinned.registries);
             Rules { network: rules.network, hosts, ..Rules::default() }.save(&run.0)?;

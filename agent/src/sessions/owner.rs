@@ -45,7 +45,7 @@ use super::project_files::{first_draft, project_path, project_paths};
 use super::pushes::import_push;
 use super::repository::contents::{Commits, receive_contents};
 use super::repository::launch_settings::{LaunchSettings, unapplied_settings};
-use super::stored_setup::{Fallback, is_missing_in, place_stored};
+use super::stored_setup::{Fallback, place_stored};
 use super::target::{has_ref, import_commits};
 use super::task_files::{end_base_trial, note_start, record_setup_edits, test_changes};
 use super::terms::{read_terms, receive, settings};
@@ -404,7 +404,7 @@ fn check_out(
 }
 
 fn inputs_hash(tree: PathBuf, stored: Option<String>) -> Result<String, Error> {
-    Ok(match stored.filter(|_| is_missing_in(&tree)) {
+    Ok(match stored.filter(|_| stratavore_settings::project::lacks_setup(&tree)) {
         Some(text) => stratavore_checkpoint::inputs_hash_with(&tree, Settings::parse(text.as_bytes())?)?,
         None => stratavore_checkpoint::inputs_hash(&tree)?,
     })

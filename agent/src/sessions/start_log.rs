@@ -37,13 +37,16 @@ impl StartLog {
         }
         let (host, port) = self.preview_address.clone().unzip();
         let (failure, next_step) = self.preview_failure.clone().unzip();
+        // After its proof, a setup task needs its own sandbox mostly to write the result, which is no news.
+        let is_awaited =
+            |phase: &Phase| !has_ended && (*phase != Phase::Sandbox || plan.work.setup.is_none());
         v1::SessionStart {
             phases: self
                 .phases
                 .iter()
                 .map(|(phase, ms)| v1::StartPhase { name: phase.words().0.into(), ms: *ms })
                 .collect(),
-            waits_for: self.current.filter(|_| !has_ended).map_or("", |phase| phase.words().1).into(),
+            waits_for: self.current.filter(is_awaited).map_or("", |phase| phase.words().1).into(),
             notes: notes.into_iter().map(|note| super::journal::redact(secrets, note)).collect(),
             inputs: plan.recipe.inputs.clone(),
             cost_limit: self.cost_limit,

@@ -1,4 +1,4 @@
-//! Lets the project's stored setup stand in for a `.stratavore.yaml` that a session's files lack.
+//! Lets the project's stored setup stand in for a `.stratavore.yaml` that a session's files lack, or that has no setup.
 //!
 //! That file is never put into the session's tree, where it would join the task's change, or where an edit of it would be lost.
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use stratavore_journal::Terms;
 use stratavore_journal::setup::Files;
 use stratavore_proto::v1;
-use stratavore_settings::project::NAME;
+use stratavore_settings::project::{NAME, lacks_setup};
 
 use super::Error;
 use super::session_dir::join_inside;
@@ -37,36 +37,22 @@ pub(super) fn text(terms: &Terms) -> Option<String> {
     terms.source.as_ref()?.stored.get(NAME).cloned()
 }
 
-/// Whether `tree` has no project file, or a blank one.
-pub(super) fn is_missing_in(tree: &Path) -> bool {
-    let path = tree.join(NAME);
-    match path.symlink_metadata() {
-        Ok(found) => {
-            found.is_file()
-                && found.len() < 1024
-                && fs::read(path).is_ok_and(|text| text.trim_ascii().is_empty())
-        }
-        Err(_) => true,
-    }
-}
-
-/// The stored project file, unless the session has written one of its own in `tree`.
+/// The stored project file, unless the session has written a setup of its own in `tree`.
 pub(super) fn text_for(terms: &Terms, tree: &Path) -> Option<String> {
-    text(terms).filter(|_| is_missing_in(tree))
+    text(terms).filter(|_| lacks_setup(tree))
 }
 
-/// A job: writes the stored `files` that the tree lacks, and has git ignore them. A tree with its own project file gets none.
+/// A job: writes the stored `files` that the tree lacks, and has git ignore them. A tree with its own setup gets none.
 pub(super) fn place_stored(tree: PathBuf, files: Files) -> Result<(), Error> {
-    if !is_missing_in(&tree) {
+    if !lacks_setup(&tree) {
         return Ok(());
     }
     for (name, content) in files {
         let Some(path) = join_inside(&tree, &name).filter(|_| !name.contains('/')) else { continue };
-        let is_blank = name == NAME && path.exists();
         if tree.join(".git").is_dir() && path.symlink_metadata().is_err() {
             Git(&tree).ignore(Path::new(&name))?;
         }
-        match if is_blank { File::create(path) } else { File::create_new(path) } {
+        match File::create_new(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             file => file?.write_all(content.as_bytes())?,
         }
@@ -77,10 +63,12 @@ pub(super) fn place_stored(tree: PathBuf, files: Files) -> Result<(), Error> {
 /// Gives the coding agent a copy in its `home`, and returns what it is told of that.
 pub(super) fn describe(terms: &Terms, tree: &Path, home: &Path) -> Option<String> {
     let copy = home.join(COPY);
-    fs::write(&copy, text_for(terms, tree)?).ok()?;
+    let stored = text_for(terms, tree)?;
+    let own = fs::read_to_string(tree.join(NAME)).unwrap_or_default();
+    fs::write(&copy, stratavore_proposal::with_stored_setup(&own, &stored)).ok()?;
     Some(format!(
-        "The repository has no {NAME}, so the cluster's stored one applies; {0} is a copy. If your work needs another setup or service, \
-         copy all of it to {NAME} at the top of the repository, and edit it there. Otherwise, do not add that file.",
+        "The repository has no setup in {NAME}, so the cluster's stored one applies; {0} is a copy. If your work needs another setup or service, \
+         copy all of it to {NAME} at the top of the repository, and edit it there. Otherwise, do not copy it.",
         copy.display()
     ))
 }

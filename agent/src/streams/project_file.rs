@@ -60,7 +60,7 @@ fn read_project_file(directory: &Path, private_dirs: &[PathBuf]) -> v1::ProjectF
                 description,
                 model,
                 max_tokens,
-                is_missing: stratavore_settings::project::is_missing(directory),
+                is_missing: stratavore_settings::project::lacks_setup(directory),
             };
             v1::ProjectFileReply { file: Some(file), warnings, ..reply }
         }

@@ -77,6 +77,9 @@ fn one_run_sets_the_project_up_and_the_setup_follows_ci() {
     assert!(first.stdout.contains("1 passed") && !first.stdout.contains(".stratavore.yaml"), "{first}");
     assert!(!first.stderr.contains("will not be tested"), "{first}");
     assert_eq!(farm.session("web-setup")["stage"], "done");
+    assert!(!first.stderr.contains("web-setup: starting"), "{first}");
+    let listed = farm.cli(&["sessions"]).ok();
+    assert!(!listed.stdout.contains("warning"), "{listed}");
 
     let broken = run("run: echo 2 >price").exits(10);
     assert!(broken.stdout.contains("1 failed") && !broken.stderr.contains("web-setup"), "{broken}");
@@ -142,6 +145,11 @@ fn after_a_failed_setup_tasks_run_untested_until_somebody_asks_again() {
         "{first}"
     );
     assert_eq!(farm.session("web-setup")["stage"], "needs_you");
+    assert!(first.stderr.contains("a cost limit of $25.00"), "{first}");
+    let task = api(&farm).get("sessions/web-1").ok();
+    assert!(task["session"]["cost_limit_micro_usd"].to_string().contains("25000000"), "{task}");
+    let next = farm.cli(&["run", "--project", "web", "--after", "web-1", "run: touch next"]).ok();
+    assert!(next.stdout.contains("it is untested, because web-setup"), "{next}");
     run().says(&["will be untested", "stratavore init"]);
     let api = api(&farm);
     assert_eq!(setup_count(&api), 1);
@@ -152,6 +160,30 @@ fn after_a_failed_setup_tasks_run_untested_until_somebody_asks_again() {
     farm.laptop("rm .stratavore.yaml");
     let tested = run();
     assert!(tested.stdout.contains("1 passed"), "{tested}");
+}
+
+#[test]
+fn a_file_with_only_quotas_keeps_them_and_gets_a_setup() {
+    let farm = laptop_farm();
+    let commit_limit = |dollars: u32| {
+        farm.laptop(&format!(
+            "echo 'quotas: {{max_cost_per_task: {dollars}}}' >.stratavore.yaml; git add .; git commit -qm limit"
+        ));
+    };
+    let run = |task: &str| farm.cli(&["run", "--project", "web", task]);
+    commit_limit(7);
+    let first = run("run: touch new").ok().says(&["a cost limit of $7.00", "proven and stored"]);
+    assert!(first.stdout.contains("1 passed") && !first.stdout.contains(".stratavore.yaml"), "{first}");
+    let proofs = farm.disk(0).join("base-results").read_dir().into_iter().flatten().flatten();
+    let results = proofs.filter(|entry| entry.path().extension().is_none());
+    assert_eq!(results.count(), 1, "the task has taken the proof for the trial of its base");
+
+    commit_limit(3);
+    let broken = run("run: echo 2 >price").exits(10).says(&["a cost limit of $3.00"]);
+    assert!(broken.stdout.contains("1 failed") && !broken.stderr.contains("web-setup"), "{broken}");
+    farm.cli(&words("init --project web --yes")).ok();
+    let file = farm.laptop("cat .stratavore.yaml");
+    assert!(file.starts_with("quotas: {max_cost_per_task: 3}\n") && file.contains("unittest"), "{file}");
 }
 
 #[test]
@@ -178,6 +210,9 @@ fn a_label_sets_the_project_up_and_the_file_is_offered_as_a_pull_request() {
     assert_eq!(farm.repo.file(&pull.branch, ".stratavore.yaml"), None);
     let api = api(&farm);
     assert_eq!(api.get("sessions/web-setup").ok()["session"]["spec"]["session"]["guarded"], true);
+
+    let moved = farm.repo.commit("writer", "main", "Describe", &[("README", "a shop\n")]);
+    farm.await_pull(&session, "ready", &format!("passes on main at {moved:.7}"));
 
     let offer = farm.await_ready("web-setup");
     assert!(farm.repo.file(&offer.branch, ".stratavore.yaml").unwrap().contains("unittest"));

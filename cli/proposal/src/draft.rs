@@ -2,14 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use stratavore_settings::project::{CheckSettings, NAME, PreviewSettings, ProjectFile, Settings, Sources};
+use stratavore_settings::project::{
+    CheckSettings, NAME, PreviewSettings, ProjectFile, Settings, Sources, has_setup,
+};
 
+use crate::layout::Layout;
 use crate::{Proposal, UpdateError, yaml_value};
 
 pub const NOTHING_FOUND: &str = "no known manifest, lock file or test script was found";
 /// Only a new file gets a limit.
 const COST_LIMIT: &str =
     "quotas:\n  # A task pauses and asks when it has spent this many dollars.\n  max_cost_per_task: 25\n";
+
+/// In millionths of a dollar: the limit that a new file names.
+pub const DEFAULT_COST_LIMIT: u64 = 25_000_000;
 
 /// The contents of files to create beside `.stratavore.yaml`, by name.
 pub type NewFiles = BTreeMap<String, String>;
@@ -23,6 +29,31 @@ pub struct Draft {
     pub preview: Option<PreviewSettings>,
     pub sources: Option<Sources>,
     pub new_files: NewFiles,
+}
+
+/// The repository's `own` file, which may be empty, completed with the project's `stored` setup unless it has one itself.
+#[must_use]
+pub fn with_stored_setup(own: &str, stored: &str) -> String {
+    if own.trim().is_empty() {
+        return stored.into();
+    }
+    if stored.is_empty() || has_setup(own.as_bytes()) {
+        return own.into();
+    }
+    // The stored file may have been made from an earlier version of the repository's.
+    let mut setup = Layout::new(stored);
+    for section in ["project", "quotas", "claude"] {
+        if let Some(at) = setup.find(&[section]) {
+            setup.remove(at);
+        }
+    }
+    let is_repeated = |line: &str| !line.starts_with(' ') && own.lines().any(|other| other == line);
+    let mut text = format!("{}\n", own.trim_end());
+    for line in setup.text().lines().filter(|line| !is_repeated(line)) {
+        text += line;
+        text.push('\n');
+    }
+    text
 }
 
 impl Draft {
@@ -83,7 +114,7 @@ impl Draft {
 
     /// Gives a repaired file its record again, because a model may not choose what counts as out of date.
     pub fn with_record_of(self, proposal: &Proposal, original: &Self) -> Result<Self, String> {
-        if original.sources.is_none() && self.sources.is_none() && !original.text.is_empty() {
+        if original.sources.is_none() && self.sources.is_none() && has_setup(original.text.as_bytes()) {
             return Ok(self);
         }
         let text = proposal

@@ -8,6 +8,8 @@ use crate::suites;
 
 const COMMAND_CHARS_MAX: usize = 120;
 const GATES_MAX: usize = 60;
+/// Begins the identity of a gate that is a whole job.
+pub(crate) const WHOLE_JOB: &str = "all of job ";
 /// Words in the names of gates, beside those of lints.
 const INSPECTIONS: &str = "audit codeql semgrep typos spell* codespell cspell mypy pyright";
 
@@ -66,7 +68,7 @@ impl Gate {
         Self {
             file: job.file.clone(),
             job: Some(one_line(&job.name)),
-            command: one_line(&format!("all of job {}", job.name)),
+            command: one_line(&format!("{WHOLE_JOB}{}", job.name)),
             suite: suites::name(&job.label()),
             is_test,
         }
@@ -120,4 +122,9 @@ pub(crate) fn is_gate(kind: Kind, effects: &Effects, text: &str, step_name: Opti
         }
         _ => false,
     }
+}
+
+/// For a statement that neither tests nor lints. A changed docstring or signature can still fail it.
+pub(crate) fn builds_documentation(effects: &Effects, text: &str) -> bool {
+    mentions(text, "docs") || effects.runs("sphinx*|mkdocs|mdbook|typedoc|jsdoc|vitepress|docusaurus")
 }

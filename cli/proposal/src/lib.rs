@@ -42,7 +42,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use stratavore_settings::project::{SourceVersion, Tool};
 
 pub use self::containers::{Devcontainer, Services, needs_of_compose};
-pub use self::draft::{Draft, NOTHING_FOUND, NewFiles};
+pub use self::draft::{DEFAULT_COST_LIMIT, Draft, NOTHING_FOUND, NewFiles, with_stored_setup};
 pub use self::gates::Gate;
 pub use self::known_failures::{with_known_failures, with_waivers};
 pub use self::omission::{Omission, Reason};

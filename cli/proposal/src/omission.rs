@@ -40,6 +40,8 @@ pub enum Reason {
     MayFail,
     #[error("does not test or lint the code")]
     NoCheck,
+    #[error("builds the documentation, and is not translated")]
+    Documentation,
     #[error("other checks cover the same code")]
     Redundant,
     #[error("only one environment of a matrix is used")]

@@ -8,7 +8,7 @@ use stratavore_settings::project::{
     CheckSettings, Engine, Settings, SourceJob, SourceVersion, Sources, Tool,
 };
 
-use crate::gates::{Gate, digest, one_line};
+use crate::gates::{Gate, WHOLE_JOB, digest, one_line};
 use crate::layout::Layout;
 use crate::pattern::{file_name, is_in};
 use crate::render::{command, excerpt, indent, scalar, section};
@@ -34,21 +34,29 @@ pub(crate) enum Difference<'a> {
     RemovedInstall(&'a str),
 }
 
+/// A gate or an installation step, for a sentence.
+fn quoted(command: &str) -> String {
+    match command.strip_prefix(WHOLE_JOB) {
+        Some(job) => format!("the job {}", excerpt(job, 70)),
+        None => format!("`{}`", excerpt(command, 70)),
+    }
+}
+
 impl fmt::Display for Difference<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = match self {
             Self::Unreadable(why) => (*why).to_owned(),
             Self::NewGate(gate) if gate.job.is_none() => format!("{} has changed", gate.file),
-            Self::NewGate(gate) => format!("{} now runs `{:.70}`", file_name(&gate.file), gate.command),
+            Self::NewGate(gate) => format!("{} now runs {}", file_name(&gate.file), quoted(&gate.command)),
             Self::RemovedGate { job, .. } if job.job.is_none() => format!("{} has changed", job.file),
             Self::RemovedGate { job, command } => {
-                format!("{} no longer runs `{command:.70}`", file_name(&job.file))
+                format!("{} no longer runs {}", file_name(&job.file), quoted(command))
             }
             Self::Version(SourceVersion { file, name, version }) => {
                 format!("{file} now asks for {name} {version}")
             }
-            Self::NewInstall(command) => format!("CI now installs with `{command:.70}`"),
-            Self::RemovedInstall(command) => format!("CI no longer installs with `{command:.70}`"),
+            Self::NewInstall(command) => format!("CI now installs with {}", quoted(command)),
+            Self::RemovedInstall(command) => format!("CI no longer installs with {}", quoted(command)),
         };
         f.write_str(&excerpt(&text, 200))
     }

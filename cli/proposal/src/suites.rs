@@ -55,7 +55,7 @@ impl Reason {
 
     /// Whether a later step may need one that is left out for it.
     pub(crate) const fn loses_step(&self) -> bool {
-        self.loses_tests() && !matches!(self, Self::GitState)
+        self.loses_tests() && !matches!(self, Self::GitState | Self::Documentation)
     }
 }
 

@@ -75,6 +75,11 @@ fn parse(text: &str) -> Result<(Settings, CheckSettings), UpdateError> {
 
 /// Whether a check is this command of CI, apart from the variables before it.
 fn is_unedited(check: &project::Check, command: &str) -> bool {
+    if let Some((dir, rest)) = command.strip_prefix("npm --prefix ").and_then(|rest| rest.split_once(' '))
+        && is_unedited(check, &format!("cd {dir} && npm {rest}"))
+    {
+        return true;
+    }
     let (dir, run) = gates::split_command(command);
     let own = gates::one_line(&check.run);
     let is_variables = |start: &str| {
@@ -100,9 +105,11 @@ impl Proposal {
         let read = Sources::parse(text.as_bytes());
         let (record, nothing) = (read.as_ref().ok().and_then(Option::as_ref), Sources::default());
         let differences = self.differences(record.unwrap_or(&nothing), &workspace);
+        let is_new = !project::has_setup(existing.as_bytes());
         let needs_record = match &read {
             Ok(Some(_)) => !differences.is_empty(),
-            Ok(None) => !text.is_empty() && (existing.is_empty() || self.record(&workspace) != nothing),
+            Ok(None) if is_new => project::has_setup(text.as_bytes()),
+            Ok(None) => self.record(&workspace) != nothing,
             Err(_) => true,
         };
         if !needs_record {
@@ -119,7 +126,7 @@ impl Proposal {
             added: Vec::new(),
             changes: Vec::new(),
         };
-        if existing.is_empty() {
+        if is_new {
             return editor.finish();
         }
         editor.apply(&differences)?;

@@ -230,10 +230,12 @@ pub(crate) fn choose(
             pin(tree, tool, "3", &jobs.first()?.file)
                 .filter(|_| tool == Tool::Python && proposal.needs_virtualenv())
         };
-        let found = of_ci
-            .into_iter()
-            .chain(of_files.remove(&tool))
-            .reduce(|first, second| reconcile(tree, tool, first, second));
+        let found = match (of_ci, of_files.remove(&tool)) {
+            // A reference to the file stays current by itself.
+            (Some(of_ci), Some(of_file)) if of_ci.requirement == of_file.requirement => Some(of_file),
+            (Some(of_ci), Some(of_file)) => Some(reconcile(tree, tool, of_ci, of_file)),
+            (of_ci, of_file) => of_ci.or(of_file),
+        };
         if let Some(pin) = found.or_else(of_other_job).or_else(for_virtualenv) {
             tree.top().uses(&pin.source);
             chosen.insert(tool, pin);

@@ -66,9 +66,14 @@ pub(crate) fn print(text: &str) -> Result<()> {
 /// that the user can copy it: `stratavore` becomes the program path that the user typed, and any options with which the user
 /// selected the cluster are added.
 pub(crate) fn print_message(text: &str) {
+    print_verbatim(&suggested_commands::adapt_suggestions(text));
+}
+
+/// Prints text to stderr as it is, such as a quoted file.
+pub(crate) fn print_verbatim(text: &str) {
     // A write error is ignored: the program should not fail just because a message cannot be shown.
     let mut stderr = anstream::stderr().lock();
-    drop(writeln!(stderr, "{}", suggested_commands::adapt_suggestions(text)));
+    drop(writeln!(stderr, "{text}"));
 }
 
 /// The first `count` of `names`, and how many others there are.

@@ -118,7 +118,7 @@ struct NewRunner {
     ordinal: usize,
     admitted: bool,
     wait_reason: Option<&'static str>,
-    /// It waits for its predecessors.
+    /// It waits for its predecessors, or for its project's setup.
     is_held: bool,
 }
 
@@ -157,10 +157,28 @@ impl Launch {
             return Ok(Success::launched(running.runner.into_iter().collect(), String::new()));
         }
         let (mut spec, pinned) = self.complete_spec(tx, &project)?;
+        let steps = crate::workflow::steps::Approval::of_launch(tx.state(), &self.spec, &mut spec);
+        let launched = self.create_runners(tx, person, project, spec, pinned)?;
+        if let Some((steps, lead)) = steps.zip(self.ids.first()) {
+            steps.launch(tx, person, *lead)?;
+        }
+        Ok(launched)
+    }
+
+    fn create_runners(
+        &self,
+        tx: &mut Tx<'_>,
+        person: &Actor,
+        project: ProjectRecord,
+        mut spec: RunnerSpec,
+        pinned: Option<HostId>,
+    ) -> CommandResult {
         session::start::name_environments(tx.state(), &self.project, person, &mut spec);
         crate::spending::check_launch(tx, person, &self.project, &spec, self.no_queue)?;
         let names = self.allocate_names(tx, project)?;
-        if crate::workflow::check_launch(tx.state(), &spec, self.no_queue)? {
+        let follows_setup = self.no_queue
+            && crate::setup::has_places_after_setup(tx.state(), &self.project, &spec, self.ids.len());
+        if crate::workflow::check_launch(tx.state(), &spec, self.no_queue)? || follows_setup {
             let spec = Arc::new(spec);
             for (ordinal, (id, name)) in self.ids.iter().zip(names).enumerate() {
                 let new =
@@ -433,7 +451,7 @@ fn check_all_fit(tx: &Tx<'_>, need: &Need<'_>, wanted: usize) -> Result<(), Reje
 }
 
 /// `<base>-<n>`, with the base truncated so that the result is a valid name.
-pub(super) fn numbered_name(base: &str, n: u64) -> Result<RunnerName, Rejected> {
+pub(crate) fn numbered_name(base: &str, n: u64) -> Result<RunnerName, Rejected> {
     let suffix = format!("-{n}");
     let base = &base[..base.len().min(NAME_BYTES_MAX - suffix.len())];
     format!("{base}{suffix}").parse().map_err(|error| Rejected::bad_name("name", &error))

@@ -17,7 +17,7 @@ use serde::Serialize;
 use uuid::Uuid;
 
 pub use self::order::{FailingTests, OriginKind, Repair, SetupOrder, SetupOrigin, SetupReport};
-pub(crate) use self::waiting::release_all;
+pub(crate) use self::waiting::{has_places_after_setup, lack_of_successor, release_all};
 use crate::apply::reply::Rejected;
 use crate::apply::tx::Tx;
 use crate::command::{Command, CommandHandler, PublishSession};

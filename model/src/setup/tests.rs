@@ -104,6 +104,30 @@ fn w6_first_tasks_share_one_setup_and_leave_it_their_quota_place() {
 }
 
 #[test]
+fn a_running_setup_takes_no_place_from_a_task_that_does_not_queue() {
+    let (mut lab, host) = farm(1);
+    lab.launch_tasks(vec![requested("setup")]).unwrap();
+    let unqueued = |name| Task { no_queue: true, ..first_task(name) };
+    lab.launch_tasks(vec![unqueued("one")]).unwrap();
+    assert_eq!(lab.runner_of("one").reason, "waits for setup, which sets the project up");
+    assert_eq!(lab.launch_tasks(vec![unqueued("two")]).unwrap_err().code, crate::Code::QuotaReached);
+    lab.prove_setup(host, "setup", "checks: make");
+    assert!(lab.runner_of("one").admitted);
+}
+
+#[test]
+fn a_successor_is_untested_for_the_reason_of_its_predecessor() {
+    let (mut lab, host) = farm(5);
+    let second = Task { after: vec!["one".into()], ..first_task("two") };
+    lab.launch_tasks(vec![first_task("one"), second]).unwrap();
+    lab.start_setup("setup");
+    fail_setup(&mut lab, host, "setup", 5);
+    lab.finish_task(host, "one", 0);
+    let lack = lab.session_named("two").task.lacks_setup.clone();
+    assert_eq!(lack.as_deref(), Some("setup could not set the project up: npm ci fails"));
+}
+
+#[test]
 fn tasks_go_on_untested_however_their_setup_ends() {
     type End = fn(&mut Lab, HostId);
     let cases: [(End, &str, bool); 4] = [

@@ -8,7 +8,7 @@ use crate::apply::tx::Tx;
 use crate::event::EventKind;
 use crate::runner::lifecycle::admit_waiting;
 use crate::runner::{QUOTA_REACHED, RunDetails};
-use crate::{ProjectName, RunnerRecord, RunnerState, SessionRecord, State};
+use crate::{ProjectName, RunnerRecord, RunnerSpec, RunnerState, SessionRecord, State};
 
 impl SessionRecord {
     /// Its runner, if that has yet to begin, and relies on the project's setup.
@@ -57,6 +57,30 @@ fn verdict(state: &State, task: &SessionRecord, lack: Option<&str>) -> Verdict {
             "the project has no setup, and none is made from another agent's files".into(),
         )),
     }
+}
+
+/// Whether `count` new tasks would wait for the running setup anyway, and have quota places once it has ended. They need no free place now.
+pub(crate) fn has_places_after_setup(
+    state: &State,
+    project: &ProjectName,
+    spec: &RunnerSpec,
+    count: usize,
+) -> bool {
+    let uses_setup = spec.session.as_ref().is_some_and(|own| own.uses_setup && !own.resumes);
+    let is_first = state.setup(project).is_some_and(|setup| setup.stored.is_none());
+    let Some(running) = state.running_setup(project).filter(|_| uses_setup && is_first) else { return false };
+    let of_setup = running.owning_runner(state).is_some_and(|runner| runner.admitted);
+    let waiting = state.owned_sessions().filter(|task| task.project == *project && task.awaits_setup(state));
+    let wanted = state.admitted_runner_count(project) as usize + waiting.count() + count;
+    state.project(project).is_some_and(|row| wanted <= row.max_runners as usize + usize::from(of_setup))
+}
+
+/// Why a successor that is released has no setup. It has the files of its predecessors, and so their reason.
+pub(crate) fn lack_of_successor(state: &State, task: &SessionRecord) -> Option<String> {
+    if state.setup(&task.project)?.stored.is_some() {
+        return None;
+    }
+    task.handed().find_map(|handed| state.session(handed.session)?.task.lacks_setup.clone())
 }
 
 pub(super) fn update(tx: &mut Tx<'_>, id: Uuid) {

@@ -114,6 +114,7 @@ fn hold(tx: &mut Tx<'_>, runner: RunnerRecord, reason: String) {
 fn release(tx: &mut Tx<'_>, mut session: SessionRecord, runner: RunnerRecord, handed: Vec<Handed>) {
     let predecessors = session.step.iter_mut().flat_map(|step| &mut step.after);
     predecessors.zip(handed).for_each(|(predecessor, handed)| predecessor.handed = Some(handed));
+    session.task.lacks_setup = crate::setup::lack_of_successor(tx.state(), &session);
     tx.put(session.clone().into());
     set_skipped(tx, session, String::new());
     let admitted = runner.admitted || !runner.spec.exemption.is_empty();

@@ -194,7 +194,8 @@ impl ProjectCluster {
             }
             Act::Choose(choice) => answer(question, choice),
             Act::SetBudget(unit, amount) => {
-                let scope = format!("session:{}", contribution.session.unwrap_or_default());
+                let payer = self.session(contribution).map(|session| session.payer());
+                let scope = format!("session:{}", payer.ok().or(contribution.session).unwrap_or_default());
                 let budget = self.facts(contribution).session.unwrap_or_default().budget;
                 let other = match unit {
                     Unit::Tokens => budget.micro_usd.map(|_| Unit::MicroUsd),
@@ -385,6 +386,12 @@ impl Cluster for ProjectCluster {
         Ok(Box::pin(self.sessions.on_workbench(&self.project, merge)).await?)
     }
 
+    fn stored_setup(&self) -> Option<String> {
+        let stored = self.term.raft.read(|state| state.setup(&self.project)?.stored.clone())?;
+        let content = format!("{:?}", (&stored.text, &stored.files));
+        Some(stratavore_journal::names::with_content_hash("", content.as_bytes()))
+    }
+
     fn has_merge_checks(&self) -> bool {
         self.term.raft.read(|state| state.is_version_at_least(check_run::CLUSTER_VERSION))
     }
@@ -395,8 +402,7 @@ impl Cluster for ProjectCluster {
 
     async fn last_turn(&self, contribution: &Contribution) -> Result<Turn> {
         let session = self.session(contribution)?;
-        let log =
-            Box::pin(self.sessions.read_turns(session.id, &contribution.id)).await.map_err(transient)?;
+        let log = Box::pin(self.sessions.read_turns(&session, &contribution.id)).await.map_err(transient)?;
         let mut turn = log.last();
         turn.has_checks |= session
             .spec
@@ -409,7 +415,7 @@ impl Cluster for ProjectCluster {
 
     async fn images(&self, contribution: &Contribution) -> Result<Vec<Image>> {
         let Ok(session) = self.session(contribution) else { return Ok(Vec::new()) };
-        Ok(Box::pin(self.sessions.read_turns(session.id, &contribution.id)).await.map_err(transient)?.images)
+        Ok(Box::pin(self.sessions.read_turns(&session, &contribution.id)).await.map_err(transient)?.images)
     }
 
     async fn act_as(&self, person: &str, contribution: &Contribution, act: Act) -> Result<()> {

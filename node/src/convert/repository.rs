@@ -85,6 +85,10 @@ pub(crate) fn warm_request(state: &State, project: &ProjectRecord, level: Isolat
         }),
         secrets: stored(false),
         variables: stored(true),
+        stored_setup: state
+            .setup(&project.name)
+            .and_then(|setup| setup.stored.as_deref())
+            .map(super::setup::stored_to_proto),
         sandbox: Some(v1::SandboxStart {
             is_container,
             has_docker: rules.allows(stratavore_model::runner::sandbox::DOCKER),

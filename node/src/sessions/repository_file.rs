@@ -61,10 +61,10 @@ impl Sessions {
         reading.to_fetched(|| self.raft.read(|state| file_of_last_launch(state, project, &reading.source.0)))
     }
 
-    /// Whether the base branch has the file, as [`Self::repository_file`] has last read it. `None` if that is unknown.
+    /// Whether the base branch has a file with a setup, as [`Self::repository_file`] has last read it. `None` if that is unknown.
     pub(crate) fn repository_has_file(&self, project: &ProjectName) -> Option<bool> {
         let readings = self.file_readings.0.lock();
-        Some(!readings.get(project)?.known.as_ref()?.content.trim_ascii().is_empty())
+        Some(project::has_setup(&readings.get(project)?.known.as_ref()?.content))
     }
 
     async fn current_reading(&self, project: &ProjectName, source: (String, String)) -> Reading {

@@ -97,7 +97,7 @@ pub(crate) fn launch_note(state: &State, config: &config::Sessions, task: &Sessi
             format!("{} waits for {}, which is setting the project up", task.name, setup.name)
         }
         _ => format!(
-            "{} has no {NAME}, so a setup task first finds and proves its installation and checks. \
+            "{} has no setup yet, so a setup task first finds and proves its installation and checks. \
              That happens once; if it needs the model, it may cost up to {} beside this task",
             task.project,
             format_dollars(cost_limit(state, config, task))

@@ -36,7 +36,7 @@ pub use self::workspace::{InvalidSettings, Settings, is_package_name, is_settabl
 use crate::quotas::{self, Quota};
 use crate::yaml::Leaf;
 use crate::yaml_lint::{self, Finding, Usage};
-use crate::{amount, file};
+use crate::{amount, file, user_file};
 
 pub const NAME: &str = ".stratavore.yaml";
 
@@ -45,6 +45,8 @@ pub const BYTES_MAX: u64 = 64 * 1024;
 const TEXT_BYTES_MAX: usize = 256;
 const WARNINGS_MAX: usize = 10;
 const SECTIONS: [&str; 3] = ["project", "quotas", "claude"];
+/// The sections that make up a project's setup.
+pub const SETUP_SECTIONS: [&str; 4] = ["workspace", "checks", "preview", "sources"];
 
 /// The file's content; 0 and empty = not set.
 #[derive(Debug, Clone, PartialEq, Eq, Default, JsonSchema)]
@@ -72,13 +74,44 @@ pub struct ProjectFile {
     pub warnings: Vec<String>,
 }
 
-/// Whether the directory `tree` is known to have no project file, or an empty one.
+/// Whether a project file says how to install, check or preview the project. One with only quotas, say, leaves that to the stored
+/// setup. A file that cannot be read counts, so that its mistake is reported.
 #[must_use]
-pub fn is_missing(tree: &Path) -> bool {
-    match tree.join(NAME).symlink_metadata() {
-        Ok(found) => found.len() == 0,
-        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+pub fn has_setup(content: &[u8]) -> bool {
+    let is_of_setup = |key: &String| SETUP_SECTIONS.contains(&document::normalize(key).as_str());
+    match file::decode(content).map(|text| user_file::read_as_written(&text)) {
+        Ok(Ok(Value::Null)) => false,
+        Ok(Ok(Value::Object(sections))) => sections.keys().any(is_of_setup),
+        _ => true,
     }
+}
+
+/// Whether the directory `tree` is known to have no project file that [`has_setup`].
+#[must_use]
+pub fn lacks_setup(tree: &Path) -> bool {
+    match read_bytes(tree) {
+        Ok(Some(bytes)) => bytes.len() as u64 <= BYTES_MAX && !has_setup(&bytes),
+        Ok(None) => true,
+        Err(_) => false,
+    }
+}
+
+/// `None` if there is no file. Of one that is too large, it returns one byte more than the limit.
+fn read_bytes(tree: &Path) -> Result<Option<Vec<u8>>, String> {
+    // A host reads with more rights than the tree's author, so no link is followed; and a pipe must not block it.
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let opened = match rustix::fs::open(tree.join(NAME), flags, Mode::empty()) {
+        Ok(opened) => File::from(opened),
+        Err(Errno::NOENT) => return Ok(None),
+        Err(Errno::LOOP) => return Err("it is a symbolic link; put the file itself there".into()),
+        Err(error) => return Err(error.to_string()),
+    };
+    if !opened.metadata().is_ok_and(|found| found.is_file()) {
+        return Err("it is not a regular file".into());
+    }
+    let mut bytes = Vec::new();
+    opened.take(BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
+    Ok(Some(bytes))
 }
 
 impl ProjectFile {
@@ -87,23 +120,11 @@ impl ProjectFile {
     /// # Errors
     /// A message that says why the file cannot be used, with the line number if there is one.
     pub fn read(tree: &Path) -> Result<Self, String> {
-        // A host reads with more rights than the tree's author, so no link is followed; and a pipe must not block it.
-        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let opened = match rustix::fs::open(tree.join(NAME), flags, Mode::empty()) {
-            Ok(opened) => File::from(opened),
-            Err(Errno::NOENT) => {
-                let has_yml = tree.join(".stratavore.yml").exists();
-                let warning = has_yml.then(|| format!(".stratavore.yml is not read; rename it to {NAME}"));
-                return Ok(Self { warnings: warning.into_iter().collect(), ..Self::default() });
-            }
-            Err(Errno::LOOP) => return Err("it is a symbolic link; put the file itself there".into()),
-            Err(error) => return Err(error.to_string()),
+        let Some(bytes) = read_bytes(tree)? else {
+            let has_yml = tree.join(".stratavore.yml").exists();
+            let warning = has_yml.then(|| format!(".stratavore.yml is not read; rename it to {NAME}"));
+            return Ok(Self { warnings: warning.into_iter().collect(), ..Self::default() });
         };
-        if !opened.metadata().is_ok_and(|found| found.is_file()) {
-            return Err("it is not a regular file".into());
-        }
-        let mut bytes = Vec::new();
-        opened.take(BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
         Self::from_bytes(&bytes)
     }
 
@@ -150,7 +171,7 @@ impl ProjectFile {
         let path = leaf.path.as_str();
         let (section, key) = path.split_once('.').unwrap_or((path, ""));
         let text = match &leaf.value {
-            _ if matches!(section, "workspace" | "checks" | "preview" | "sources") => {
+            _ if SETUP_SECTIONS.contains(&section) => {
                 return Ok(leaf
                     .has_dotted_section()
                     .then(|| format!("{path} is ignored; write {key} indented below `{section}:`")));

@@ -59,7 +59,11 @@ pub(crate) fn of(
             Tool::Java => set("JAVA_HOME", home),
             Tool::Python => {
                 // Otherwise uv prefers its own interpreters, and insists on the patch release of `.python-version`.
-                set("UV_PYTHON_PREFERENCE", "system".into());
+                // It refuses this variable beside the two that make the same choice.
+                let is_chosen = |name: &&str| settings.env.contains_key(*name) || inherited(name).is_some();
+                if !["UV_MANAGED_PYTHON", "UV_NO_MANAGED_PYTHON"].iter().any(is_chosen) {
+                    set("UV_PYTHON_PREFERENCE", "system".into());
+                }
                 wanted
                     .pin()
                     .into_iter()

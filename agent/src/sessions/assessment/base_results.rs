@@ -39,6 +39,13 @@ impl BaseResult {
             .filter(|file| file.try_lock().is_ok() && !is_current(&self.0))
     }
 
+    /// Does nothing unless this result exists, and the other does not.
+    pub(super) fn move_to(&self, other: &Self) {
+        if !is_current(&other.0) {
+            fs::rename(&self.0, &other.0).ok();
+        }
+    }
+
     pub(super) fn forget(&self) {
         fs::remove_file(&self.0).ok();
     }

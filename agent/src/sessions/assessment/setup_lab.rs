@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 use std::{fs, thread};
 
 use stratavore_adapter::Kind;
-use stratavore_checkpoint::{CheckSettings, Checkpoint, Overlay};
+use stratavore_checkpoint::{CheckSettings, Checkpoint, Overlay, Sides};
 use stratavore_journal::setup::{Origin, SetupProgress};
-use stratavore_proposal::{COMPOSE_FILE, Draft, FILE_BYTES_MAX, Proposal};
-use stratavore_settings::project::NAME;
+use stratavore_proposal::{COMPOSE_FILE, Draft, FILE_BYTES_MAX, Proposal, with_stored_setup};
+use stratavore_settings::project::{NAME, has_setup};
 use stratavore_settings::write::replace_private;
 
 use super::trials::Executor;
@@ -26,14 +26,14 @@ use crate::isolation::sandbox::RunDir;
 use crate::isolation::say;
 use crate::isolation::setup::{Recipe, packages};
 use crate::sessions::core::check_runs::{RunOrder, Scope};
-use crate::sessions::core::evidence::Attempt;
+use crate::sessions::core::evidence::{Attempt, Trial};
 use crate::sessions::core::own_edit::Means;
 use crate::sessions::core::project_setup::proof::Extent;
 use crate::sessions::core::project_setup::{self, Lab, Refusal, Setup, Situation, Step};
 use crate::sessions::owner::Access;
 use crate::sessions::sandboxes::SessionFiles;
 use crate::sessions::work::{Reply, STEP_FILE, SUBMISSION_FILE, SetupPlan, Submission};
-use crate::sessions::{Error, Owner, RunPlan, stored_setup};
+use crate::sessions::{Error, Owner, RunPlan};
 
 /// In the run's directory.
 const PROGRESS_FILE: &str = "setup.json";
@@ -72,11 +72,11 @@ impl Sandboxes {
             let paths = executor.owner.project_paths(tree.into())?;
             let read = |path: &str| read_file(&executor.owner, tree, path);
             let text = |path: &str| stratavore_settings::file::decode(&read(path).ok()?).ok();
-            let own = text(NAME).filter(|text| !text.trim().is_empty());
+            let own = text(NAME).unwrap_or_default();
+            let is_committed = has_setup(own.as_bytes());
             let mut existing_files =
-                if own.is_none() { work.terms.stored_files() } else { Default::default() };
-            existing_files.remove(NAME);
-            let existing = own.clone().or_else(|| stored_setup::text(&work.terms)).unwrap_or_default();
+                if is_committed { Default::default() } else { work.terms.stored_files() };
+            let existing = with_stored_setup(&own, &existing_files.remove(NAME).unwrap_or_default());
             certificates = paths
                 .iter()
                 .find(|path| path.starts_with(".stratavore") && path.ends_with(".crt"))
@@ -88,7 +88,7 @@ impl Sandboxes {
                 proposal: Proposal::of(&paths, &read),
                 existing,
                 existing_files,
-                is_committed: own.is_some(),
+                is_committed,
                 has_compose_file: paths.contains(COMPOSE_FILE),
                 has_test_files: paths
                     .iter()
@@ -148,6 +148,19 @@ impl Lab for Sandboxes {
         }
         self.recipe = recipe.into_inner();
         attempt
+    }
+
+    fn keep_for_first_task(&self, draft: &Draft, trial: &Trial) {
+        let executor = self.executor();
+        let sides = Sides { first: self.first.clone(), last: self.first.clone(), base_tip: None };
+        let vault = self.sandboxes.session.files.join("vault");
+        if let Some(recipe) = &self.recipe
+            && let Ok(comparison) = executor.owner.compare(vault, sides, draft.checks.clone())
+        {
+            let kept = executor.proof_result(&comparison.base_tree, &draft.checks, &recipe.settings);
+            kept.forget();
+            kept.keep(&[Ok(trial.clone())]).ok();
+        }
     }
 
     fn refusals(&self) -> Vec<Refusal> {

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use stratavore_adapter::Start;
-use stratavore_checkpoint::{Checkpoint, PackDir, Settings, SharedHistory, SpareDir, Variant};
+use stratavore_checkpoint::{CheckSettings, Checkpoint, PackDir, Settings, SharedHistory, SpareDir, Variant};
 use stratavore_journal::assessment::Evidence;
 use stratavore_settings::remove::force_remove_dir;
 use stratavore_settings::write::replace_private;
@@ -29,7 +29,7 @@ use crate::sessions::core::verdict::Finding;
 use crate::sessions::sandboxes::SessionFiles;
 use crate::sessions::spare_trees::{self, FileTime, SpareTrees};
 use crate::sessions::work::{Purpose, Work};
-use crate::sessions::{Error, Owner, RunPlan};
+use crate::sessions::{Error, Owner, RunPlan, stored_setup};
 
 pub(super) const ORDER_FILE: &str = "order.json";
 /// Beside the session's tree, where its worker can write and its sandbox cannot.
@@ -107,6 +107,7 @@ fn serve<'scope>(
             Executor { plan, sandboxes, withdrawal, owner: SessionFiles::of(&sandboxes.session).owner() };
         let result = match order.job {
             Job::Base(tree, source) => {
+                executor.adopt_proof(&tree);
                 let kept = executor.base_result(&tree, &plan.work.scopes(&Default::default()));
                 if let Some(claim) = kept.claim().filter(|_| executor.fitting_trials() > 0) {
                     let work = move || {
@@ -172,6 +173,21 @@ impl Executor<'_> {
         BaseResult::new(&self.sandboxes.session.data_dir, &key)
     }
 
+    /// Where a setup task leaves its proof of the files in `tree`, for a task with these checks and settings.
+    pub(super) fn proof_result(&self, tree: &str, checks: &CheckSettings, settings: &Settings) -> BaseResult {
+        let RunPlan { work, person, start, .. } = self.plan;
+        let conditions = self.sandboxes.conditions_of_proof(settings);
+        let key = json!([tree, checks, work.checks, person, start.is_guarded, start.secrets, conditions]);
+        BaseResult::new(&self.sandboxes.session.data_dir, &key)
+    }
+
+    /// The setup task that has run just before has tried the same base already.
+    fn adopt_proof(&self, tree: &str) {
+        let checks = &self.plan.work.terms.checks;
+        let whole = self.base_result(tree, &vec![Scope::Whole; checks.commands.len()]);
+        self.proof_result(tree, checks, &self.sandboxes.session.recipe.settings).move_to(&whole);
+    }
+
     /// It says nothing, since the coding agent is writing to the same output.
     fn try_base_early(&self, kept: &BaseResult, source: TreeSource) {
         // On Linux this concerns only this thread, and what it starts.
@@ -213,6 +229,7 @@ impl Executor<'_> {
 
     fn try_variants(&self, checkpoint: &Checkpoint, subject: Subject, memory: &mut Memory<'_>) -> Gathered {
         let Subject { comparison, stage, scopes, .. } = subject.clone();
+        self.adopt_proof(&comparison.base_tree);
         let kept = self.base_result(&comparison.base_tree, &scopes);
         let kept_whole = self.base_result(&comparison.base_tree, &vec![Scope::Whole; scopes.len()]);
         let mut trials = Trials::new(subject);
@@ -317,7 +334,8 @@ impl Executor<'_> {
     /// The task's checks get the `workspace` of their own tree, as far as [`FirstWorkspace::for_checks`] allows.
     fn run_checks(&self, source: TreeSource, order: RunOrder) -> Attempt {
         self.run_checks_as(source, order, &|tree, plan| {
-            if let Ok(of_tree) = self.owner.settings(tree.into(), None, None) {
+            let stored = stored_setup::text(&self.plan.work.terms);
+            if let Ok(of_tree) = self.owner.settings(tree.into(), None, stored) {
                 plan.recipe.settings = self.first_workspace().for_checks(of_tree);
             }
             Ok(())
@@ -472,7 +490,7 @@ impl Executor<'_> {
             // Without the hash, the environment fits no other tree.
             recipe.inputs = self
                 .owner
-                .inputs_hash(tree.into(), None)
+                .inputs_hash(tree.into(), stored_setup::text(&self.plan.work.terms))
                 .unwrap_or_else(|_| uuid::Uuid::new_v4().simple().to_string());
         }
         recipe

@@ -122,6 +122,8 @@ pub struct JournalFacts {
     pub summary: SessionSummary,
     pub(super) verdict: Verdict,
     pub(super) task: TaskReport,
+    /// What its answer would propose as a plan.
+    pub(super) plan_steps: Option<Result<Vec<String>, String>>,
     /// What a task shows as `missing`. Unlike a chat, it has no user whose own edits could be lost.
     pub(super) missing_in_task: String,
     /// See [`ChangeLog::earlier_failure`].
@@ -253,7 +255,10 @@ impl History {
                 self.verdict = *verdict;
                 self.has_test_list = false;
             }
-            Record::Setup(progress) => self.setup = Some(*progress),
+            Record::Setup(progress) => {
+                self.setup = Some(*progress);
+                self.change.see_automation(&self.test_changes.automation_ids);
+            }
             Record::Discarded(edits) => self.discarded = edits,
             Record::Tests(_) => self.has_test_list = true,
             Record::Report(report) => {
@@ -263,7 +268,10 @@ impl History {
                 self.commit_message = report.statement.commit_message;
             }
             Record::Assessment(assessment) => self.set_assessment(*assessment),
-            Record::TestChanges(changes) => self.test_changes = *changes,
+            Record::TestChanges(changes) => {
+                self.change.see_automation(&changes.automation_ids);
+                self.test_changes = *changes;
+            }
             Record::Change(event) => match *event {
                 Event::Lost(what) => self.lost_work = Some(what),
                 Event::Merged(_) => self.unpublished_title = None,
@@ -439,6 +447,7 @@ impl History {
             summary,
             verdict: super::task_report::verdict_with_evidence(self),
             task: super::task_report::of_history(self),
+            plan_steps: self.answer.text().map(super::plan_steps::of_plan),
             earlier_failure: self.change.earlier_failure().cloned(),
             missing_in_task: self.lost_work.as_ref().unwrap_or(&self.messages.missing_for_good).clone(),
             finished_steps: self.reader.steps().count(),

@@ -35,8 +35,8 @@ pub struct Work {
     pub task_if_checked: bool,
     /// The tree is not the project's own directory.
     pub owns_tree: bool,
-    /// It has started from the files of other tasks.
-    pub has_predecessors: bool,
+    /// Set in the first run of a task that starts from the files of others. It has their names, unless the files are more than their work.
+    pub handed_by: Option<Vec<String>>,
     /// Those of the launch, like `rounds`.
     pub checks: Vec<String>,
     pub rounds: Option<u32>,
@@ -83,6 +83,8 @@ pub struct Work {
     pub is_after_setup: bool,
     /// The project's stored setup as it is now. [`Terms::source`] has the one that the session uses.
     pub stored_setup: stratavore_journal::setup::Files,
+    /// It was launched on files without a setup of their own.
+    pub uses_setup: bool,
     /// Set if an edit of the project's file counts for the checks, and is proved.
     pub first_workspace: Option<Box<FirstWorkspace>>,
 }
@@ -220,6 +222,7 @@ impl Work {
         Self {
             setup: order.map(|order| Box::new(SetupPlan { order: (*order).into(), ..SetupPlan::default() })),
             stored_setup: crate::sessions::stored_setup::files_of(request.stored_setup.as_ref()),
+            uses_setup: spec.uses_setup,
             is_planning: spec.plan,
             is_task: start.mode == Mode::Task
                 || spec.plan

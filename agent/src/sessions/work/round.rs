@@ -166,7 +166,9 @@ impl Steward<'_> {
         let before = match base {
             Some(base) => {
                 let stored = || stored_setup::text(&self.work.terms).map(String::into_bytes);
-                listed(&Git(top).file(&base, NAME).ok().flatten().or_else(stored).unwrap_or_default())
+                let own = Git(top).file(&base, NAME).ok().flatten();
+                let own = own.filter(|content| stratavore_settings::project::has_setup(content));
+                listed(&own.or_else(stored).unwrap_or_default())
             }
             None => self.work.terms.checks.known_failures.clone(),
         };

@@ -371,6 +371,10 @@ impl Cluster for Leader {
         Ok(self.world.state().code.as_mut().expect("a survey has come first").merge(&onto, &head))
     }
 
+    fn stored_setup(&self) -> Option<String> {
+        None
+    }
+
     fn has_merge_checks(&self) -> bool {
         self.world.state().code.is_some()
     }

@@ -27,11 +27,13 @@ fn no_file_is_changed_and_no_destination_allowed_without_a_yes() {
     }
     assert_eq!((terminal.wait().code(), file(&farm).unwrap()), (Some(5), own.into()));
     farm.cli(&words("init --yes")).ok().says(&["passed: sh test.sh", "the checks write got"]);
-    assert_eq!(file(&farm).unwrap(), format!("{own}checks:\n  commands:\n    - sh test.sh\n  port: false\n"));
+    let written = file(&farm).unwrap();
+    let checks = "checks:\n  commands:\n    - sh test.sh\n  port: false\n";
+    assert!(written.starts_with(&format!("{own}{checks}sources:")), "{written}");
     assert_eq!(farm.laptop("git status --short; git branch"), "?? .stratavore.yaml\n?? test.sh\n* main\n");
     assert!(farm.cli(&["init"]).ok().stdout.contains("works as it is"));
     farm.laptop("echo 'setpu: make' >>.stratavore.yaml");
-    farm.cli(&["init"]).ok().says(&[":6: setpu is ignored"]);
+    farm.cli(&["init"]).ok().says(&[":9: setpu is ignored"]);
 }
 
 #[test]

@@ -139,7 +139,7 @@ fn a_repair_names_the_checks_that_it_has_removed() {
     farm.stub.teach("Repair .stratavore.yaml", "run: echo 'checks: sh test.sh' >.stratavore.yaml");
     farm.cli(&words("init --project web --yes --repair"))
         .ok()
-        .says(&["has removed or changed these checks:\n\n  ruff check --no-such-option\n"]);
+        .says(&["has removed or changed these checks: ruff check --no-such-option\n"]);
 }
 
 #[test]

@@ -2,7 +2,10 @@
 
 use stratavore_stub::Fault;
 
-use super::{CI, LINT_JOB, REPAIR, SessionFarm, WORKFLOW, api, await_setup, laptop_farm, start, text, words};
+use super::{
+    CI, LINT_JOB, REPAIR, SessionFarm, TIMEOUT, WORKFLOW, api, await_setup, eventually, laptop_farm, start,
+    text, words,
+};
 
 /// Each installation leaves another stamp, and the test passes only if `MODE` is that of its own.
 const STAMPED: &str = r#"mkdir -p .github/workflows; printf 'stamp\nnode_modules\n' >.gitignore; echo update-notifier=false >.npmrc
@@ -42,6 +45,27 @@ fn the_proofs_the_repair_and_the_first_task_share_one_installation() {
 }
 
 #[test]
+fn the_environment_of_a_stored_setup_is_kept_warm() {
+    let farm = stamped_farm();
+    let origin = farm.path("shop.git");
+    farm.laptop(&format!(
+        "echo 'test -s stamp' >test.sh; git commit -qam test; git clone -q --bare . {}",
+        origin.display()
+    ));
+    farm.cli(&["init", &format!("file://{}", origin.display())]).ok();
+    farm.cli(&words("environments clear --project shop")).ok();
+    farm.cli(&words("projects set shop --isolation sandbox --keep-warm 1")).ok();
+    eventually("the base branch's environment", TIMEOUT, || {
+        let listed = farm.cli(&["environments"]).ok();
+        if listed.stdout.contains("npm ci") { Ok(()) } else { Err(listed) }
+    });
+    farm.laptop("rm -rf .git");
+    farm.cli(&["run", "--project", "shop", "run: touch new"]).ok();
+    let log = farm.cli(&words("logs shop-1")).ok();
+    assert!(!log.stdout.contains("building the environment"), "{log}");
+}
+
+#[test]
 fn at_its_cost_limit_a_repair_is_proved_as_far_as_it_has_got() {
     let farm = stamped_farm();
     // Each request then costs dollars.
@@ -52,7 +76,7 @@ fn at_its_cost_limit_a_repair_is_proved_as_far_as_it_has_got() {
     farm.stub.teach(REPAIR, &format!("{USE_STAMP}{}", " ;; run: true".repeat(20)));
     farm.cli(&words("init --project web --yes --repair-limit 1"))
         .ok()
-        .says(&["the coding agent was stopped", "passed: MODE="]);
+        .says(&["the coding agent was stopped", "passed: mode="]);
 }
 
 #[test]

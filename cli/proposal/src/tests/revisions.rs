@@ -27,3 +27,22 @@ fn tests_win_when_there_are_too_many_checks() {
     let lints = String::from_iter((0..20).map(|number| format!("mypy a{number}\n")));
     assert_shows(&of(&[(WORKFLOW, &workflow(&[&lints, "pytest"]))]), &["- mypy a14 - pytest", "at most 16"]);
 }
+
+#[test]
+fn a_file_without_a_setup_is_completed_with_the_stored_one() {
+    let (stored, own) =
+        ("# Ours\nquotas:\n  max_runners: 1\nchecks: make\n", "# Ours\nquotas: {max_runners: 2}\n");
+    for (own, expected) in [
+        ("", stored),
+        (own, "# Ours\nquotas: {max_runners: 2}\nchecks: make\n"),
+        ("# Nothing yet", "# Nothing yet\n# Ours\nchecks: make\n"),
+        ("Checks: ls\n", "Checks: ls\n"),
+        ("checks:\n", "checks:\n"),
+        ("workspace: {}\n", "workspace: {}\n"),
+        ("quotas: [\n", "quotas: [\n"),
+    ] {
+        let text = with_stored_setup(own, stored);
+        assert_eq!(text, expected);
+        assert_eq!(with_stored_setup(own, &text), text);
+    }
+}

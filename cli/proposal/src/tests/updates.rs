@@ -64,7 +64,7 @@ fn only_a_change_of_gates_or_versions_makes_a_file_outdated() {
         ),
         (other, "on: {push: {tags: [v*]}}\njobs: {ship: {steps: [run: npm publish]}}".into(), ""),
         (WORKFLOW, [CI, CONTRACT].concat(), "ci.yml now runs `npx mocha contract`"),
-        (WORKFLOW, [CI, E2E].concat(), "ci.yml now runs `all of job e2e`"),
+        (WORKFLOW, [CI, E2E].concat(), "ci.yml now runs the job e2e"),
         (other, on_pull("{run: npx tsc --noEmit}"), "other.yml now runs `npx tsc --noEmit`"),
         (WORKFLOW, edited("version: 20", "version: 22"), ".github/workflows/ci.yml now asks for node 22"),
         (
@@ -322,4 +322,15 @@ fn a_file_of_a_project_without_tests_is_outdated_once_it_has_some() {
     assert_eq!(differences(&file, &[("README.md", "")]), "");
     assert_eq!(differences(&file, &[PACKAGE]), "the repository now has tests");
     assert!(assert_updates(&file, &[PACKAGE], &[]).contains("npm test"));
+}
+
+#[test]
+fn what_ci_only_repeats_is_not_added() {
+    let own = [(".nvmrc", "20"), ("web/package.json", r#"{"scripts": {"build": "vite build"}}"#), PACKAGE];
+    let before = "on: pull_request\njobs: {test: {steps: [run: npm ci, run: npm test]}}";
+    let file = of(&[&own[..], &[(WORKFLOW, before)]].concat()).update("").unwrap().text;
+    let file = file.replacen("- npm test", "- npm test\n    - {dir: web, run: npm run build}", 1);
+    let after = CI.replace("npx eslint .", "npm --prefix web run build");
+    let files = [&own[..], &[(WORKFLOW, after.as_str())]].concat();
+    assert_updates(&file, &files, &["node: .nvmrc", "!- npm --prefix web run build"]);
 }

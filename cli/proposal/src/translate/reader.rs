@@ -214,8 +214,10 @@ impl<'a> Reader<'a> {
             self.obstacle = refusal(kind);
         }
         let covers = coverage(self.tree, self.layout, &effects);
-        let is_gate = !has_tests && gates::is_gate(kind, &effects, &text, step.name.as_deref());
-        if let Err(reason) = self.take(&text, kind, effects) {
+        let is_docs = kind == Kind::Unrelated && gates::builds_documentation(&effects, &text);
+        let is_gate = !has_tests && (is_docs || gates::is_gate(kind, &effects, &text, step.name.as_deref()));
+        let taken = if is_docs { Err(Reason::Documentation) } else { self.take(&text, kind, effects) };
+        if let Err(reason) = taken {
             let lost = (Gate::of_command(self.plan.job, dir, &text, has_tests), reason.clone());
             // A step that may fail in CI is no gate, whatever else is wrong with it.
             if is_gate && reason.loses_tests() && !text.ends_with("|| true") {
@@ -418,9 +420,11 @@ impl<'a> Reader<'a> {
                 plan.lost_gates.extend(lints.map(|action| (action.gate(plan.job), Reason::NotTranslated)));
                 let publishes =
                     first_reason == Some(Reason::Publishes) && !gates::names_inspection(&plan.job.name);
-                if publishes || matches!(kind_of_name(&plan.job.name), Some(Kind::Publish | Kind::Unrelated))
-                {
+                let purpose = kind_of_name(&plan.job.name);
+                if publishes || purpose == Some(Kind::Publish) {
                     plan.lost_gates.clear();
+                } else if purpose == Some(Kind::Unrelated) {
+                    plan.lost_gates.retain(|(_, reason)| *reason == Reason::Documentation);
                 }
                 return Err(Rejection {
                     lost_gates: plan.lost_gates,

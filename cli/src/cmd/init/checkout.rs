@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
-use stratavore_proposal::{Draft, NOTHING_FOUND, NewFiles, Proposal};
+use stratavore_proposal::{Draft, NOTHING_FOUND, NewFiles, Proposal, with_stored_setup};
 use stratavore_proto::v1::{ProjectSetup, SetupRepair};
-use stratavore_settings::project::{CheckSettings, NAME};
+use stratavore_settings::project::{CheckSettings, NAME, has_setup};
 
 use super::kept_draft::KeptDraft;
 use super::setup::{Ended, Setup};
@@ -145,12 +145,12 @@ impl Checkout<'_> {
                 setup.files = draft.files();
                 (draft.text, draft.new_files)
             }
-            (None, Some(stored)) if self.existing.trim().is_empty() => {
+            (None, Some(stored)) if !has_setup(self.existing.as_bytes()) => {
                 say(&format!(
                     "starting from the setup that is stored with {project}; to start afresh, save the output of \
                      `stratavore init --dry-run` as {NAME}"
                 ));
-                (stored.text.clone(), stored.files.clone())
+                (with_stored_setup(&self.existing, &stored.text), stored.files.clone())
             }
             (None, _) => (self.existing.clone(), NewFiles::new()),
         };

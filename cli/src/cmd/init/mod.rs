@@ -106,9 +106,10 @@ fn say(text: &str) {
     view::print_message(&one_line(text));
 }
 
+/// Quotes a file or an output.
 fn show(text: &str) {
     let text = view::session::sanitized(text.as_bytes());
-    view::print_message(&format!("\n  {}\n", text.trim_end().replace('\n', "\n  ")));
+    view::print_verbatim(&format!("\n  {}\n", text.trim_end().replace('\n', "\n  ")));
 }
 
 /// A note can have several lines, and its own indentation.

@@ -96,7 +96,7 @@ pub(crate) fn project_file(
     match file {
         Err(_) if !god.is_empty() => Ok(None),
         file => {
-            let is_missing = stratavore_settings::project::is_missing(dir);
+            let is_missing = stratavore_settings::project::lacks_setup(dir);
             Ok(Some(v1::ProjectFile { is_missing, ..tuning::project_file_to_proto(file?) }))
         }
     }

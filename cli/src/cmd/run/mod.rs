@@ -224,8 +224,12 @@ fn setting_of(session: &Session, attempts: usize) -> String {
             )
         }
         Some(limit) => format!("a cost limit of {}", view::report::format_cost(limit)),
-        // Its host may not have read the file yet.
-        None if spec.session.as_ref().is_some_and(|own| own.origin.is_none() || own.uses_setup) => {
+        // In these two cases, its host may not have read the file yet.
+        None if spec.session.as_ref().is_some_and(|own| own.uses_setup) => format!(
+            "a cost limit of {} unless the project sets another",
+            view::report::format_cost(stratavore_proposal::DEFAULT_COST_LIMIT)
+        ),
+        None if spec.session.as_ref().is_some_and(|own| own.origin.is_none()) => {
             "no cost limit unless its .stratavore.yaml has one".into()
         }
         None => "no cost limit".into(),

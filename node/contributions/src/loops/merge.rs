@@ -31,6 +31,8 @@ pub struct MergeLoop {
 #[derive(Debug, Default)]
 struct Watch {
     survey: Option<TargetSurvey>,
+    /// See [`Cluster::stored_setup`].
+    stored_setup: Option<String>,
     /// The heads for which the forge was asked last, when that was, and the count of webhooks then.
     asked: (BTreeSet<String>, u64, u64),
     merges: Merges,
@@ -80,7 +82,7 @@ impl Watch {
         }
         let open = Vec::from_iter(rows.iter().filter(|row| row.is_compared_with_target()));
         Box::pin(self.look_at_forge(project, target, &open)).await?;
-        let Some(survey) = self.survey.clone() else { return Ok(()) };
+        let Some(survey) = self.survey_with(cluster.stored_setup()) else { return Ok(()) };
         let (revisions, now_ms) = (Vec::from_iter(rows.iter().map(|row| row.revision)), cluster.now_ms());
         let is_same =
             |(seen, at_ms): &(Vec<u64>, u64)| *seen == revisions && now_ms.abs_diff(*at_ms) < REPLAN_MS;
@@ -121,6 +123,20 @@ impl Watch {
         }
         self.planned = Some((revisions, now_ms));
         Ok(())
+    }
+
+    /// The stored setup belongs to the settings of every commit, so a result holds only for the setup that it was made with.
+    fn survey_with(&mut self, stored_setup: Option<String>) -> Option<TargetSurvey> {
+        if self.stored_setup != stored_setup {
+            (self.stored_setup, self.planned) = (stored_setup, None);
+        }
+        let mut survey = self.survey.clone()?;
+        if let Some(digest) = &self.stored_setup {
+            for commit in &mut survey.history {
+                commit.settings.get_or_insert_default().push_str(digest);
+            }
+        }
+        Some(survey)
     }
 
     /// A pull request that has ended may have moved the target, so that is asked for whenever the heads change.

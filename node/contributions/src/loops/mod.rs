@@ -105,6 +105,8 @@ pub trait Cluster: Sync {
     fn merge(&self, onto: String, head: String) -> impl Future<Output = Result<Merge>> + Send;
     /// Not while a node of the previous release could lead.
     fn has_merge_checks(&self) -> bool;
+    /// A digest of the setup that is stored with the project. It names the checks of a target whose own file has none.
+    fn stored_setup(&self) -> Option<String>;
     /// What has become of the merge check that was ordered with this id.
     fn merge_check(&self, id: &str) -> Progress;
     fn last_turn(&self, contribution: &Contribution) -> impl Future<Output = Result<Turn>> + Send;

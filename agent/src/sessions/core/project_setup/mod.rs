@@ -18,10 +18,10 @@ use serde::{Deserialize, Serialize};
 use stratavore_journal::setup::{Files, SetupProgress};
 use stratavore_proposal::{Draft, NOTHING_FOUND, Proposal, Suite};
 use stratavore_proto::v1;
-use stratavore_settings::project::{NAME, Settings};
+use stratavore_settings::project::{NAME, Settings, has_setup};
 
 use self::proof::{Extent, Proof};
-use super::evidence::Attempt;
+use super::evidence::{Attempt, Trial};
 use super::own_edit::Means;
 use super::verdict::Finding;
 
@@ -109,6 +109,8 @@ pub struct Refusal {
 pub trait Lab {
     /// Runs the task's first files with the draft in a fresh sandbox.
     fn try_out(&mut self, draft: &Draft, extent: &Extent) -> Attempt;
+    /// Lets the first task take this trial for that of its base.
+    fn keep_for_first_task(&self, draft: &Draft, trial: &Trial);
     fn refusals(&self) -> Vec<Refusal>;
     /// A file of the task's first files.
     fn read(&self, name: &str) -> Option<String>;
@@ -287,9 +289,10 @@ impl<L: Lab> Setup<L> {
         let Situation { proposal, has_test_files, .. } = &self.situation;
         let draft = Draft::of(proposal, start, files.clone());
         let draft = draft.map_err(|error| format!("{NAME} cannot be brought up to date: {error}"))?;
-        if draft.text.is_empty() && !has_test_files && proposal.ci_files.is_empty() {
+        if !has_setup(draft.text.as_bytes()) && !has_test_files && proposal.ci_files.is_empty() {
             // Its record tells when the project has got tests.
-            let text = proposal.with_record(NO_TESTS).unwrap_or_else(|| NO_TESTS.into());
+            let text = format!("{NO_TESTS}{}", draft.text);
+            let text = proposal.with_record(&text).unwrap_or(text);
             return Ok(Draft::parse(text, Files::new())?.with_cost_limit_of(&draft));
         }
         self.with_excuses(draft)
@@ -379,11 +382,12 @@ impl<L: Lab> Setup<L> {
     /// Proves the draft, which the repository's formatter may change. What has passed `before` need not run again.
     fn prove(&mut self, mut draft: Draft, extent: &Extent, before: Option<&Tried>) -> Tried {
         let Situation { means, existing, order, has_test_files, .. } = self.situation.clone();
+        let misses_tests = has_test_files && !has_setup(existing.as_bytes());
         let untried = if draft.workspace.services.is_some() && !means.has_docker {
             Some(Proof::failed(
                 "its services cannot be started, because the project's sandboxes have no Docker",
             ))
-        } else if draft.is_empty() && (draft.text.is_empty() || (has_test_files && existing.is_empty())) {
+        } else if draft.is_empty() && (!has_setup(draft.text.as_bytes()) || misses_tests) {
             Some(Proof::failed(NOTHING_FOUND))
         } else {
             draft.is_empty().then(Proof::default)
@@ -397,8 +401,16 @@ impl<L: Lab> Setup<L> {
         let before = before.map(|tried| (&tried.draft, &tried.proof));
         let extent = Extent { formats: draft.text != existing, ..extent.clone() }.after(before, &draft);
         let mut proof = loop {
-            let attempt = self.lab.try_out(&draft, &extent);
-            let proof = Proof::of(&draft, attempt.map(|trial| extent.complete(trial, before)));
+            let attempt =
+                self.lab.try_out(&draft, &extent).map(|trial| extent.complete(trial, before, &draft));
+            // A task has to see a failure for itself, since its sandboxes may differ in what they can reach.
+            if let Ok(trial) = &attempt
+                && trial.setup_failure.is_none()
+                && trial.failures().next().is_none()
+            {
+                self.lab.keep_for_first_task(&draft, trial);
+            }
+            let proof = Proof::of(&draft, attempt);
             let allowed = self.lab.refusals().into_iter().filter(|refusal| refusal.is_allowed_now);
             let known = self.retried.len();
             self.retried.extend(allowed.map(|refusal| refusal.target));
@@ -431,7 +443,7 @@ impl<L: Lab> Setup<L> {
         let Situation { order, proposal, existing, has_test_files, .. } = &self.situation;
         let Tried { draft, proof, .. } = &self.last;
         // What the file has lacked before, a person or an earlier repair has left so.
-        let is_new = existing.trim().is_empty() || order.repair == Repair::Always;
+        let is_new = !has_setup(existing.as_bytes()) || order.repair == Repair::Always;
         let listed = Draft::parse(existing.clone(), Files::new()).unwrap_or_default().checks.not_run;
         let has_open_gate =
             draft.checks.open_suites().any(|open| is_new || listed.iter().all(|old| old.suite != open.suite));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use stratavore_journal::setup::Files;
 use stratavore_proposal::Draft;
-use stratavore_settings::project::NAME;
+use stratavore_settings::project::{Check, NAME};
 use stratavore_test_report::{Policy, Role};
 
 use crate::sessions::core::check_runs::{self, CheckFacts};
@@ -111,6 +111,22 @@ fn is_explained(found: &Finding) -> bool {
         && found.report.as_ref().is_some_and(|report| report.doubt.is_none())
 }
 
+fn is_same_apart_from_name(one: &Check, other: &Check) -> bool {
+    *one == Check { name: one.name.clone(), ..other.clone() }
+}
+
+/// Whether a proof of one draft says all about the checks of the other.
+pub(super) fn has_same_checks(one: &Draft, other: &Draft) -> bool {
+    let conditions = |draft: &Draft| (draft.checks.port, draft.checks.timeout, draft.checks.commands.len());
+    (&one.workspace, &one.new_files) == (&other.workspace, &other.new_files)
+        && conditions(one) == conditions(other)
+        && one
+            .checks
+            .checks()
+            .zip(other.checks.checks())
+            .all(|(one, other)| is_same_apart_from_name(&one, &other))
+}
+
 impl Extent {
     /// Leaves out the tests and the preview on which the differences between both drafts have no effect.
     pub(super) fn after(mut self, before: Option<(&Draft, &Proof)>, draft: &Draft) -> Self {
@@ -121,9 +137,10 @@ impl Extent {
         };
         let checks = Vec::from_iter(draft.checks.checks());
         for (before, (check, found)) in old.checks.checks().zip(&proof.findings).enumerate() {
-            match checks.iter().position(|new| *new == check) {
+            match checks.iter().position(|new| is_same_apart_from_name(new, &check)) {
                 // A build that has failed can still have made what the tests need.
                 None if found.may_build() => break,
+                Some(now) if self.settled.iter().any(|(known, _)| *known == now) => {}
                 Some(now) if found.report.is_some() && (!found.has_failed() || is_explained(found)) => {
                     self.settled.push((now, before));
                 }
@@ -135,11 +152,17 @@ impl Extent {
     }
 
     /// Adds what was left out.
-    pub(super) fn complete(&self, mut trial: Trial, before: Option<(&Draft, &Proof)>) -> Trial {
+    pub(super) fn complete(
+        &self,
+        mut trial: Trial,
+        before: Option<(&Draft, &Proof)>,
+        draft: &Draft,
+    ) -> Trial {
         let Some((_, proof)) = before.filter(|_| trial.setup_failure.is_none()) else { return trial };
         for &(index, before) in &self.settled {
             let mut found = proof.findings[before].clone();
             found.check = found.check.map(|check| CheckFacts { index, ..check });
+            found.result.name = draft.checks.checks().nth(index).and_then(|check| check.name);
             found.result.fails_on_base = false;
             found.result.is_explained = false;
             trial.findings.push(found);
@@ -147,6 +170,7 @@ impl Extent {
         trial.findings.sort_by_key(|found| found.check.map(|check| check.index));
         if !self.settled.is_empty() {
             trial.proof.added_files.extend(proof.facts.added_files.iter().cloned());
+            trial.proof.changed_files.extend(proof.facts.changed_files.iter().cloned());
         }
         if self.is_preview_settled {
             trial.preview_failure.clone_from(&proof.preview_failure);

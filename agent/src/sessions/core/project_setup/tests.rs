@@ -65,6 +65,10 @@ impl Lab for Fake {
         Ok(trial)
     }
 
+    fn keep_for_first_task(&self, _: &Draft, trial: &Trial) {
+        assert!(trial.failures().next().is_none());
+    }
+
     fn refusals(&self) -> Vec<Refusal> {
         let refusal = Refusal { target: "a.test:443".into(), reason: String::new(), is_allowed_now: true };
         Vec::from_iter(self.is_allowed_late.then_some(refusal))
@@ -153,6 +157,40 @@ fn tests_run_once_while_the_rules_give_up_a_lint_and_the_agent_sees_why() {
     let message = setup.begin().message.unwrap();
     assert_eq!(setup.lab.runs, ["setup", "npm test", "npx eslint .", "setup"]);
     assert!(message.contains("output of npx eslint ."), "{message}");
+}
+
+#[test]
+fn tests_run_again_only_after_a_repair_that_can_affect_them() {
+    for (old, new, runs) in [
+        ("quotas:", "preview: {command: serve, port: 3000}\nquotas:", 1),
+        ("- npm test", "- {name: 'ci.yml, job test', run: npm test}", 1),
+        ("- npm test", "- npm test fixed", 2),
+        ("workspace:", "workspace:\n  env: {A: b}", 2),
+    ] {
+        let mut setup = setup("abc", "-!", Order::default());
+        let file = setup.begin().files[NAME].replacen(old, new, 1);
+        setup.hand_in(&file);
+        assert!(setup.report().is_by_agent, "{file}: {:#?}", setup.report());
+        assert_eq!(setup.lab.runs.iter().filter(|run| run.starts_with("npm test")).count(), runs, "{file}");
+    }
+}
+
+#[test]
+fn a_file_with_only_quotas_is_set_up_like_none_and_keeps_them() {
+    let existing = "quotas:\n  max_runners: 2\n";
+    for (files, is_asked, expected) in
+        [(&[PACKAGE, CI][..], true, "npm test"), (&[("README.md", "")], false, "sources:")]
+    {
+        let situation = Situation { existing: existing.into(), ..situation(files) };
+        let mut setup = Setup::new(Fake { tests: "abC!", lint: "-", ..Fake::default() }, situation);
+        assert_eq!(setup.begin().message.is_some(), is_asked);
+        let SetupProgress { text, failure, .. } = setup.report();
+        assert!(
+            failure.is_none() && text.contains(existing) && text.contains(expected),
+            "{:#?}",
+            setup.report()
+        );
+    }
 }
 
 #[test]
