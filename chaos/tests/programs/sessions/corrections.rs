@@ -158,6 +158,20 @@ fn a_chat_with_opencode_is_corrected_and_interrupted() {
 }
 
 #[test]
+fn claude_code_goes_on_with_a_correction_after_a_failed_turn_and_the_task_still_fails() {
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
+    farm.repository();
+    let name = task(&farm, &["--isolation=process"], "run: echo began-$((1 + 1)) ;; wait: 20 ;; status: 402");
+    farm.request_with("began-2");
+    farm.say(&name, "say: Corrected.");
+    let exit = farm.cli(&["wait", &name, "--propagate-exit"]);
+    let session = farm.await_session(&name, "closed", |session| session["closed"] == true);
+    assert!(exit.code != Some(0) && session["result"]["outcome"] == "failed", "{exit}\n{session}");
+    assert!(session["result"].to_string().contains("402") && session["waiting_messages"] == 0, "{session}");
+    assert_said_once(&farm, &name, "say: Corrected.");
+}
+
+#[test]
 fn ctrl_c_ends_the_call_of_a_task_which_goes_on() {
     let farm = SessionFarm::real_when_long(Plan::default(), 1);
     farm.repository();

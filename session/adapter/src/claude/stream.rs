@@ -21,8 +21,10 @@ pub(super) struct StreamJsonDialogue {
     /// the end of the work more reliably than the `result` line does. After a `result` line, a sub-agent (a helper that Claude
     /// Code has started) can still deliver its findings and so begin another turn.
     awaits_idle_report: bool,
-    /// The error of the last `result` line.
-    error: Option<String>,
+    /// The first failure since Claude Code was ready. It goes on by itself with a correction, whose success must not hide that.
+    failure: Option<(Symptom, String)>,
+    /// Why the next `result` line will report an error.
+    symptom: Option<Symptom>,
     /// Why a hook has kept this turn's message from the model. The `result` line calls that a success.
     blocked: Option<String>,
     /// Whether this version says what becomes of a message that is sent during a turn, and can give it back.
@@ -36,6 +38,35 @@ pub(super) struct StreamJsonDialogue {
 const CORRECTION_CAPABILITIES: [&str; 2] = ["msg_lifecycle_v1", "interrupt_cancel_queued_v1"];
 
 impl StreamJsonDialogue {
+    fn end_turn(&mut self) -> Vec<Effect> {
+        match self.failure.take() {
+            Some((symptom, error)) => vec![Effect::Diagnose(symptom), Effect::Ready(Some(error))],
+            None => vec![Effect::Ready(None)],
+        }
+    }
+
+    fn on_result(&mut self, line: &Value) -> Vec<Effect> {
+        // If the turn failed, the first of these texts that is not empty becomes the error.
+        let error_texts = ["result", "errors", "subtype"].map(|key| line[key].content_text());
+        let error = error_texts
+            .into_iter()
+            .find(|text| line["is_error"] == true && !text.is_empty())
+            .map(|text| crate::login::with_cluster_advice(&text));
+        let symptom = self.symptom.take().unwrap_or_default();
+        let mut effects = Vec::from_iter(line["session_id"].as_identifier().map(Effect::SetConversationId));
+        if let Some(error) = self.blocked.take().or(error) {
+            self.failure.get_or_insert((symptom, error));
+        }
+        effects.extend(
+            line.get("structured_output")
+                .map(|output| Effect::Show(TranscriptEntry::new("agent", &output.to_string()))),
+        );
+        if !self.awaits_idle_report {
+            effects.extend(self.end_turn());
+        }
+        effects
+    }
+
     fn on_lifecycle(&mut self, line: &Value) -> Vec<Effect> {
         let state = line["state"].text();
         if state == "queued" {
@@ -44,7 +75,7 @@ impl StreamJsonDialogue {
         match self.queued.remove(line["command_uuid"].text()) {
             Some(id) if matches!(state, "started" | "completed") => vec![Effect::Heard(id)],
             Some(_) if self.queued.is_empty() && std::mem::take(&mut self.is_idle_withheld) => {
-                vec![Effect::Ready(self.error.take())]
+                self.end_turn()
             }
             _ => Vec::new(),
         }
@@ -112,7 +143,7 @@ impl Dialogue for StreamJsonDialogue {
             // The new state is `idle`. This ends the turn only if Claude Code had reported being busy.
             ("system", "session_state_changed") if std::mem::take(&mut self.awaits_idle_report) => {
                 self.is_idle_withheld = !self.queued.is_empty();
-                Vec::from_iter((!self.is_idle_withheld).then(|| Effect::Ready(self.error.take())))
+                if self.is_idle_withheld { Vec::new() } else { self.end_turn() }
             }
             // A request to the language model has failed, and Claude Code waits before it tries again.
             ("system", "api_retry") => {
@@ -152,26 +183,10 @@ impl Dialogue for StreamJsonDialogue {
                     .collect()
             }
             ("assistant", _) if line["parent_tool_use_id"].is_null() => {
-                vec![Effect::Diagnose(Symptom::from_claude(line))]
+                self.symptom = Some(Symptom::from_claude(line));
+                Vec::new()
             }
-            ("result", subtype) => {
-                // If the turn failed, the first of these texts that is not empty becomes the error.
-                let error_texts =
-                    [line["result"].content_text(), line["errors"].content_text(), subtype.to_owned()];
-                self.error = error_texts
-                    .into_iter()
-                    .find(|text| line["is_error"] == true && !text.is_empty())
-                    .map(|text| crate::login::with_cluster_advice(&text));
-                self.error = self.blocked.take().or_else(|| self.error.take());
-                let mut effects =
-                    Vec::from_iter(line["session_id"].as_identifier().map(Effect::SetConversationId));
-                effects.extend(
-                    line.get("structured_output")
-                        .map(|output| Effect::Show(TranscriptEntry::new("agent", &output.to_string()))),
-                );
-                effects.extend((!self.awaits_idle_report).then(|| Effect::Ready(self.error.take())));
-                effects
-            }
+            ("result", _) => self.on_result(line),
             _ => Vec::new(),
         }
     }
@@ -233,4 +248,51 @@ fn handle_control_request(line: &Value) -> Effect {
         }
     };
     Effect::Ask(Question { id, request: line.clone(), parts })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn s11_the_turn_of_a_queued_correction_does_not_hide_a_failure() {
+        let refusal = json!({"type": "assistant", "error": "authentication_failed", "apiErrorStatus": 401});
+        let symptom = Symptom::from_claude(&refusal);
+        for (story, expected) in [
+            ("fails starts succeeds idle", Some("first")),
+            ("fails idle busy starts succeeds idle", Some("first")),
+            ("fails starts fails-again idle", Some("first")),
+            ("fails idle cancels", Some("first")),
+            ("succeeds starts fails idle", Some("first")),
+            ("succeeds starts succeeds idle", None),
+        ] {
+            let mut dialogue = StreamJsonDialogue {
+                takes_corrections: true,
+                awaits_idle_report: true,
+                ..Default::default()
+            };
+            dialogue.correct("id", "wrong file", &[]).unwrap();
+            let uuid = dialogue.queued.keys().next().unwrap().clone();
+            let fate = |state| json!({"type": "command_lifecycle", "command_uuid": uuid, "state": state});
+            let state = |state| json!({"type": "system", "subtype": "session_state_changed", "state": state});
+            let result = |is_error, text| json!({"type": "result", "is_error": is_error, "result": text});
+            let lines = story.split(' ').flat_map(|word| match word {
+                "fails" => vec![refusal.clone(), result(true, "first")],
+                "fails-again" => vec![result(true, "second")],
+                "succeeds" => vec![result(false, "Done.")],
+                "starts" => vec![fate("started")],
+                "cancels" => vec![fate("cancelled")],
+                other => vec![state(other)],
+            });
+            let mut effects = Vec::from_iter(lines.flat_map(|line| dialogue.on_output(&line)));
+            effects.retain(|effect| matches!(effect, Effect::Diagnose(_) | Effect::Ready(_)));
+            match (&effects[..], expected) {
+                ([Effect::Ready(None)], None) => {}
+                ([Effect::Diagnose(found), Effect::Ready(error)], Some(_)) => {
+                    assert_eq!((*found, error.as_deref()), (symptom, expected), "{story}")
+                }
+                _ => panic!("{story}: {effects:?}"),
+            }
+        }
+    }
 }
