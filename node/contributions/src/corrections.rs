@@ -39,7 +39,7 @@ impl Contribution {
             let mut text = message.text.clone();
             if message.is_from_forge {
                 text = format!("{text}\n\n{NOT_IN_COPY}");
-                if self.notes.answering.is_some() {
+                if self.notes.answering.is_some() || session.is_persons_task {
                     text = format!("{ANSWER_BOTH}\n\n{text}");
                 }
             }

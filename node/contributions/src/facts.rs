@@ -80,6 +80,8 @@ pub struct Session {
     pub is_woken: bool,
     /// The cluster has started its last run, which may have ended.
     pub is_last_run_woken: bool,
+    /// Its last run is a task's, and a person has started it.
+    pub is_persons_task: bool,
     pub is_sandboxed: bool,
     pub is_guarded: bool,
     pub threads: crate::referred::Threads,
@@ -116,6 +118,10 @@ pub struct Session {
     pub is_planning: bool,
     /// The id of the plan that waits for approval.
     pub plan: Option<String>,
+    /// How many pull requests the approval of that starts, if it is several.
+    pub proposed_steps: usize,
+    /// Other sessions do the later steps of its plan.
+    pub has_next_step: bool,
     /// Of all the contribution's sessions, as far as the cluster still has their meters.
     pub cost: Cost,
     pub budget: Budget,
@@ -277,6 +283,7 @@ impl Session {
         Self {
             check_run: check_run.map(|run| run.runner),
             is_last_run_woken: record.is_woken(),
+            is_persons_task: record.summary.task && !record.is_woken(),
             lacks_verdict: record.lacks_verdict(state),
             is_any_budget_spent: spending::is_spent(state, record),
             files: change

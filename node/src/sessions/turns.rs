@@ -1,12 +1,12 @@
 //! Reads from a session's journals what it has said about its last turn.
 
-use stratavore_adapter::answer::{Answer, is_generated};
+use stratavore_adapter::answer::{Answer, is_feedback, is_generated};
 use stratavore_contributions::Turn;
 use stratavore_journal::change::Event;
 use stratavore_journal::conversation::{self, Records};
 use stratavore_journal::publishing::{Image, Statement, TurnKind, TurnReport};
 use stratavore_journal::{CheckpointReason, Record};
-use uuid::Uuid;
+use stratavore_model::session::SessionRecord;
 
 use super::Sessions;
 use crate::error::ApiError;
@@ -38,6 +38,11 @@ pub(crate) struct TurnLog {
     /// What the newest run lacks of the repository and its settings. A run that does not publish has it in no report.
     shortfalls: Vec<String>,
     answer: Answer,
+    /// A task's answer is published only when its run has ended.
+    is_task: bool,
+    /// The runner, while it runs as a task.
+    runner: Option<String>,
+    has_answered_in_run: bool,
     /// Since the last message.
     report: TurnReport,
     /// What the changes so far have said about the pull request.
@@ -48,7 +53,21 @@ pub(crate) struct TurnLog {
 impl TurnLog {
     fn see(&mut self, record: Record, contribution: &str) {
         match record {
+            Record::Begin(begin) => {
+                let runner = (self.is_task && !begin.chat).then_some(begin.runner);
+                self.has_answered_in_run &= self.runner == runner;
+                self.runner = runner;
+            }
+            Record::End { by_itself: true, .. } => self.has_answered_in_run = false,
+            Record::Said { role, text }
+                if role == "person" && self.has_contribution && self.has_answered_in_run =>
+            {
+                // The person may have answered the question.
+                self.report.statement.kind.take_if(|kind| *kind == TurnKind::Question && !is_feedback(&text));
+                self.answer.see_later_message(&text);
+            }
             Record::Said { role, text } => {
+                self.has_answered_in_run |= role == "agent" && self.runner.is_some();
                 let earlier = (role == "person").then(|| self.answer.clone());
                 self.answer.see(&role, &text);
                 if let Some(earlier) = earlier.filter(|_| self.answer.text().is_none()) {
@@ -164,11 +183,15 @@ impl TurnLog {
 }
 
 impl Sessions {
-    pub(crate) async fn read_turns(&self, session: Uuid, contribution: &str) -> Result<TurnLog, ApiError> {
-        let scope = session.to_string();
+    pub(crate) async fn read_turns(
+        &self,
+        session: &SessionRecord,
+        contribution: &str,
+    ) -> Result<TurnLog, ApiError> {
+        let scope = session.id.to_string();
         let end = conversation::journal_ends(self, &scope).await?.pop();
         let mut records = Records::until(self, &scope, end).await?;
-        let mut log = TurnLog::default();
+        let mut log = TurnLog { is_task: session.summary.task || session.is_woken(), ..TurnLog::default() };
         while let Some(record) = records.next(self).await? {
             log.see(record, contribution);
         }

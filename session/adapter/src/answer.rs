@@ -28,7 +28,7 @@ const FEEDBACK_HEADINGS: [(&str, &str); 6] = [
 /// Begins the cluster's message about overlaps.
 const OVERLAP_MARK: &str = "[Stratavore] Your changes conflict with ";
 /// Begins a comment from the forge that has joined a run, which has only one report for all that it was asked.
-const LATE_COMMENT_MARK: &str = "[Stratavore] This has come while you were working.";
+pub(crate) const LATE_COMMENT_MARK: &str = "[Stratavore] This has come while you were working.";
 /// Begins the request to go on with an interrupted turn.
 const CONTINUE_MARK: &str = "Continue. The session was ";
 /// Begins what the cluster says when a person approves a plan.
@@ -36,7 +36,7 @@ pub const APPROVAL_MARK: &str = "I approve your last plan. Planning is over";
 /// The beginning and the end of the request with which a task is started again.
 const RETRY_MARKS: (&str, &str) = ("Continue the task.", "End with your whole report on the task.");
 /// Tells the model in a round what becomes of its reply.
-pub const REPLY_ADVICE: &str = "People read your reply below your earlier answer, so say what you have changed, and what in that answer no longer holds.";
+pub const REPLY_ADVICE: &str = "People read your reply below your earlier answer, but only what follows your last tool call. Say there what you have changed, and what in that answer no longer holds.";
 
 const SEPARATOR: &str = "\n\n";
 const CUT_NOTE: &str = " [… cut; the transcript has the rest …] ";
@@ -52,6 +52,17 @@ pub fn is_generated(line: &str) -> bool {
 /// Whether the cluster has sent this message about overlaps.
 pub(crate) fn is_about_overlaps(message: &str) -> bool {
     message.starts_with(OVERLAP_MARK)
+}
+
+/// Whether the first request in this message is a comment that has joined a run. A notice cannot be told from a request that Stratavore
+/// passes on, so none may stand before such a comment.
+pub(crate) fn is_late_comment(message: &str) -> bool {
+    let asks_for_nothing =
+        |line: &&str| line.is_empty() || line.starts_with(CONTINUE_MARK) || line.starts_with(OVERLAP_MARK);
+    message
+        .lines()
+        .find(|line| !asks_for_nothing(line))
+        .is_some_and(|line| line.starts_with(LATE_COMMENT_MARK))
 }
 
 /// Whether a message is Stratavore's feedback on a turn, such as a failed check.
@@ -83,7 +94,9 @@ enum Phase {
     Prompted {
         heading: &'static str,
     },
-    Replying,
+    Replying {
+        heading: &'static str,
+    },
 }
 
 /// The heading for the reply to `message`, if Stratavore has written that.
@@ -141,16 +154,22 @@ impl Answer {
     }
 
     fn see_reply(&mut self, text: &str) {
-        self.is_in_turn = false;
+        if text.trim().is_empty() && !matches!(self.phase, Phase::Answering) {
+            return;
+        }
+        let follows_tool = std::mem::take(&mut self.is_in_turn);
         match self.phase {
             Phase::Answering => *self = Self { text: Some(text.into()), ..Self::default() },
-            _ if text.trim().is_empty() => {}
             Phase::Prompted { heading } => {
                 self.later_replies.push([heading, SEPARATOR, text.trim_end()].concat());
-                self.phase = Phase::Replying;
+                self.phase = Phase::Replying { heading };
             }
-            Phase::Replying => {
+            Phase::Replying { heading } => {
                 if let Some(reply) = self.later_replies.last_mut() {
+                    // What came before a tool call has only announced it.
+                    if follows_tool {
+                        heading.clone_into(reply);
+                    }
                     reply.extend([SEPARATOR, text.trim_end()]);
                 }
             }
@@ -161,10 +180,8 @@ impl Answer {
         let last_line = text.lines().next_back().unwrap_or_default();
         if let Some(heading) = reply_heading(text) {
             self.phase = if self.text.is_some() { Phase::Prompted { heading } } else { Phase::Answering };
-        } else if text.starts_with(LATE_COMMENT_MARK) {
-            if self.text.is_some() && !self.is_in_turn {
-                self.phase = Phase::Prompted { heading: "After a later comment:" };
-            }
+        } else if is_late_comment(text) {
+            self.keep_answer("After a later comment:");
         } else if !last_line.starts_with(CONTINUE_MARK) {
             self.phase = Phase::Answering;
             // A command like `/compact` gets no answer.
@@ -174,11 +191,30 @@ impl Answer {
         }
     }
 
+    /// Takes a message that has come before anybody could read the answer, which it therefore replaces only if it asks for that.
+    pub fn see_later_message(&mut self, text: &str) {
+        let is_own = reply_heading(text).is_some()
+            || is_late_comment(text)
+            || text.lines().next_back().is_some_and(|line| line.starts_with(CONTINUE_MARK));
+        if is_own || is_slash_command(text) || text.trim_end().ends_with(RETRY_MARKS.1) {
+            self.see_message(text);
+        } else {
+            self.keep_answer("After a later message:");
+        }
+    }
+
+    /// In the middle of a turn, one reply answers both requests.
+    const fn keep_answer(&mut self, heading: &'static str) {
+        if self.text.is_some() && !self.is_in_turn {
+            self.phase = Phase::Prompted { heading };
+        }
+    }
+
     pub fn text(&self) -> Option<&str> {
         self.text.as_deref()
     }
 
-    /// All that the model has said in each round since the answer, under a heading that names the occasion.
+    /// What the model has said at the end of each round since the answer, under a heading that names the occasion.
     pub fn later_replies(&self) -> &[String] {
         &self.later_replies
     }
@@ -193,7 +229,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_report_has_the_answer_and_all_that_was_said_in_later_rounds() {
+    fn the_report_has_the_answer_and_the_last_words_of_each_later_round() {
         // The model's words are the single letters.
         for (conversation, expected) in [
             (&["a", "b"][..], "b"),
@@ -205,6 +241,13 @@ mod tests {
                 "a|After a failed check:|b|After a second opinion:|c",
             ),
             (&["a", ROUND_MARK, " ", REVIEW_MARK, "b", "/compact"], "a|After a second opinion:|b"),
+            (&["a", ROUND_MARK, "b", "tool", "c", "tool", "d", "e"], "a|After a failed check:|d|e"),
+            (&["a", CONFLICT_MARK, "b", "tool", " ", "c"], "a|After a merge conflict:|c"),
+            (&["a", ROUND_MARK, "b", "tool"], "a|After a failed check:|b"),
+            (
+                &["a", ROUND_MARK, "b", REVIEW_MARK, "tool", "c"],
+                "a|After a failed check:|b|After a second opinion:|c",
+            ),
             (&["a", STATEMENT_MARK, "b"], "a|After an invalid result file:|b"),
             (&["a", STRAYS_MARK, "b"], "a|After a question about stray files:|b"),
             (&["a", OVERLAP_MARK, "b"], "a|After a notice of conflicting work:|b"),
@@ -225,6 +268,26 @@ mod tests {
                 answer.see(role, text);
             }
             assert_eq!(answer.report(usize::MAX), Some(expected.replace('|', SEPARATOR)), "{conversation:?}");
+        }
+    }
+
+    #[test]
+    fn a_later_message_keeps_an_answer_that_is_complete() {
+        for (before, message, expected) in [
+            ("agent", "Rename it.", "a|After a later message:|b"),
+            ("agent", ROUND_MARK, "a|After a failed check:|b"),
+            ("agent", LATE_COMMENT_MARK, "a|After a later comment:|b"),
+            ("agent", RETRY_MARKS.1, "b"),
+            ("agent", "/review", "b"),
+            ("tool", "Rename it.", "b"),
+            ("tool", CONTINUE_MARK, "b"),
+        ] {
+            let mut answer = Answer::default();
+            answer.see("agent", "a");
+            answer.see(before, "a");
+            answer.see_later_message(message);
+            answer.see("agent", "b");
+            assert_eq!(answer.report(usize::MAX), Some(expected.replace('|', SEPARATOR)), "{message}");
         }
     }
 

@@ -33,6 +33,18 @@ fn g5_a_comment_joins_only_a_guarded_run_of_the_same_person() {
 }
 
 #[test]
+fn the_model_is_told_to_answer_both_if_the_run_has_a_request_already() {
+    for (is_answering, is_persons_task) in [(true, false), (false, true), (false, false)] {
+        let mut scene = working();
+        scene.row.notes.answering.take_if(|_| !is_answering);
+        scene.session().is_persons_task = is_persons_task;
+        let text = told(&scene.act("writer", comment("@bot wrong file")));
+        assert!(text.contains("wrong file"), "{text}");
+        assert_eq!(text.contains("answer both"), is_answering || is_persons_task, "{text}");
+    }
+}
+
+#[test]
 fn a_comment_that_has_just_missed_its_run_starts_another() {
     let mut scene = working();
     scene.act("writer", comment("@bot wrong file"));
