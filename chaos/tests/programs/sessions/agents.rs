@@ -24,7 +24,9 @@ fn assert_resumes_on_another_host(flags: &[&str], command: &[&str]) {
 
 #[test]
 fn codex_resumes_elsewhere() {
-    assert_resumes_on_another_host(&["--chat"], &["codex", "--sandbox", "danger-full-access"]);
+    // The model is told what a move of a sandbox leaves behind.
+    let flags = ["--chat", "--isolation=process"];
+    assert_resumes_on_another_host(&flags, &["codex", "--sandbox", "danger-full-access"]);
 }
 
 #[test]
