@@ -44,6 +44,7 @@ mod publishing;
 mod pushes;
 mod quotas;
 mod resolve;
+mod retry;
 pub(crate) mod runner_calls;
 mod runner_tasks;
 mod runners;

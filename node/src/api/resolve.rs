@@ -7,6 +7,7 @@ use stratavore_proto::v1::{self, ResolveLaunchRequest, ResolveLaunchResponse};
 
 use super::launch::rejected;
 use super::obstacles::Needs;
+use super::retry::Inheritance;
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
 use crate::convert::credentials::{Run, names_recipient};
@@ -51,9 +52,11 @@ fn resolve(
     let task =
         NewTask { person, project: name, spec: &spec, choices: &choices, unattended: request.unattended };
     let TaskDefaults { agent, isolation: level, unattended } = task.defaults(state, cluster_level)?;
+    let earlier = request.retry_of.as_ref().map(|task| Inheritance::read(state, (person, name), task));
+    let earlier = earlier.transpose()?.unwrap_or_default();
     // The request has only the names of the launch's variables.
-    spec.env
-        .extend(request.variables.iter().map(|name| v1::EnvVar { name: name.clone(), value: HIDDEN.into() }));
+    let variables = Vec::from_iter(request.variables.iter().chain(earlier.variables()).cloned());
+    spec.env.extend(variables.iter().map(|name| v1::EnvVar { name: name.clone(), value: HIDDEN.into() }));
     let spec = stratavore_launch::complete(
         spec,
         v1::LaunchChoices { agent: agent.clone(), model: choices.model, ..Default::default() },
@@ -74,7 +77,7 @@ fn resolve(
     };
     let mut obstacles = needs.obstacles(state);
     // Only the launch has the values that decide whether a key may go there.
-    if request.variables.iter().any(|name| names_recipient(name)) {
+    if variables.iter().any(|name| names_recipient(name)) {
         obstacles.retain(|obstacle| obstacle.kind() != v1::ObstacleKind::Login);
     }
     Ok(ResolveLaunchResponse {
@@ -86,5 +89,7 @@ fn resolve(
         command: spec.command.clone(),
         isolation: isolation::to_explicit_proto(level),
         unattended,
+        inherited: earlier.describe(),
+        notes: earlier.notes,
     })
 }

@@ -17,6 +17,9 @@ fn first_launch(
     caller: &RunnerCaller,
     request: &StartTaskRequest,
 ) -> Result<LaunchRunnersRequest, Rejected> {
+    if request.retry_of.is_some() {
+        return Err(not_allowed_for_runner("take over the settings of another task"));
+    }
     let mut launch = stratavore_launch::first_run(request.clone()).map_err(rejected)?;
     let choices = launch.choices.get_or_insert_default();
     let mut merged = choices.clone();

@@ -10,6 +10,7 @@ use uuid::Uuid;
 use super::Api;
 use super::caller::{Authorized, Operate};
 use super::launch::rejected;
+use super::retry::{FirstFiles, Inheritance};
 use super::runners::launch_response;
 use crate::convert::defaults::{Channel, Requester};
 use crate::convert::id;
@@ -80,10 +81,39 @@ impl Api {
         request: v1::StartTaskRequest,
     ) -> Result<v1::StartTaskResponse, ApiError> {
         let launch = Box::pin(async {
-            let launch = self.raft.read(|state| self.first_launch(state, &caller, &request))?;
-            self.launch_runners(caller.clone(), launch).await
+            let mut launch = stratavore_launch::first_run(request.clone()).map_err(rejected)?;
+            let notes = match &request.retry_of {
+                Some(earlier) => self.inherit(&caller, earlier, &mut launch).await?,
+                None => Vec::new(),
+            };
+            self.raft.read(|state| self.add_defaults(state, &caller, &request, &mut launch))?;
+            let mut response = self.launch_runners(caller.clone(), launch).await?;
+            response.notes.splice(..0, notes);
+            Ok(response)
         });
         self.start_once(&caller, &request, launch).await
+    }
+
+    /// Completes `launch` from the task that it is another try of. Returns what the person must be told.
+    async fn inherit(
+        &self,
+        caller: &Authorized<Operate>,
+        earlier: &str,
+        launch: &mut LaunchRunnersRequest,
+    ) -> Result<Vec<String>, ApiError> {
+        let project: ProjectName = id::parse("project", &launch.project)?;
+        let inheritance = self.raft.read(|state| {
+            caller.require_permission(state, Some(&project))?;
+            Inheritance::read(state, (caller.actor(), &project), earlier)
+        })?;
+        let notes = inheritance.notes.clone();
+        if let Some(FirstFiles { session, origin, is_fork }) = inheritance.add_to(launch) {
+            // A fork also has a conversation, and the files of its later turns.
+            let last_turn = is_fork.then_some(0);
+            let upload = Box::pin(self.sessions.upload_again(session, origin, last_turn)).await?;
+            launch.choices.get_or_insert_default().origin = Some(upload);
+        }
+        Ok(notes)
     }
 
     /// Awaits `launch`, unless the request is a retry.
@@ -116,22 +146,22 @@ impl Api {
         Ok(v1::StartTaskResponse { tasks, queued_reason: launched.queued_reason, notes: launched.notes })
     }
 
-    /// The launch that `request` stands for, with the task's defaults.
-    fn first_launch(
+    /// Gives the launch that `request` stands for the defaults of a task.
+    fn add_defaults(
         &self,
         state: &State,
         caller: &Authorized<Operate>,
         request: &v1::StartTaskRequest,
-    ) -> Result<LaunchRunnersRequest, Rejected> {
+        launch: &mut LaunchRunnersRequest,
+    ) -> Result<(), Rejected> {
         let project: ProjectName = id::parse("project", &request.project)?;
         caller.require_permission(state, Some(&project))?;
-        let mut launch = stratavore_launch::first_run(request.clone()).map_err(rejected)?;
         let requester = Requester { person: caller.actor(), project: &project, channel: Channel::Api };
         let choices =
-            requester.add_task_defaults(state, self.cluster_isolation(), &mut launch, request.unattended)?;
+            requester.add_task_defaults(state, self.cluster_isolation(), launch, request.unattended)?;
         if request.chat_if_unchecked && !stratavore_launch::needs_an_end(&choices) {
             stratavore_launch::begin_as_chat(launch.choices.get_or_insert_default());
         }
-        Ok(launch)
+        Ok(())
     }
 }

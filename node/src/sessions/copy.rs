@@ -22,6 +22,7 @@ use stratavore_model::{Actor, Code, HostId, HostState, Rejected, SessionRecord, 
 use stratavore_proto::v1::store_request::Verb;
 use stratavore_proto::v1::{self, StoreKey, attach_response, host_stream_reply, stream_header};
 use stratavore_store::Error;
+use uuid::Uuid;
 
 use super::calls::SessionRun;
 use super::{Sessions, store_key_from_proto};
@@ -34,12 +35,40 @@ use crate::peer::terminal::HostRoute;
 const SIBLINGS_MAX: usize = 16;
 
 impl Sessions {
-    /// Copies the origin's conversation and checkpoints into journal 0 of `session`. Journal 0 precedes the journals of the
-    /// session's runs. Every attempt writes the same bytes, so retrying is safe.
-    pub(super) async fn copy_origin(&self, origin: &Origin, session: &SessionRecord) -> Result<(), ApiError> {
+    /// Stores the first files of `session` as a new upload, since its own is deleted once it has started. `origin` is where they
+    /// are until then.
+    pub(crate) async fn upload_again(
+        &self,
+        session: Uuid,
+        origin: Option<Origin>,
+        last_turn: Option<u32>,
+    ) -> Result<v1::SessionOrigin, ApiError> {
+        let (scope, end) = if let Some(Origin { scope, end, .. }) = origin {
+            (scope, end)
+        } else {
+            let scope = session.to_string();
+            let ends = conversation::journal_ends(self, &scope).await?;
+            let Some(first) = ends.into_iter().find(|end| end.epoch == 0) else {
+                let message = "the store no longer has the files with which that task began";
+                return Err(Rejected::bad_argument(
+                    "retry_of",
+                    message,
+                    "start it again with `stratavore run`",
+                )
+                .into());
+            };
+            (scope, session::JournalPosition { epoch: 0, offset: first.offset })
+        };
+        let upload = format!("{}{}", names::UPLOAD_PREFIX, Uuid::now_v7());
+        let offset = self.copy_origin(&Origin { scope, end, turn: last_turn }, upload.clone()).await?;
+        Ok(v1::SessionOrigin { scope: upload, epoch: 0, offset, turn: None })
+    }
+
+    /// Copies the origin's conversation and checkpoints into journal 0 of `scope`, and returns the length of that. Journal 0
+    /// precedes the journals of a session's runs. Every attempt writes the same bytes, so retrying is safe.
+    pub(super) async fn copy_origin(&self, origin: &Origin, scope: String) -> Result<u64, ApiError> {
         // `end` is the position in the origin's journals up to which they are copied.
-        let (scope, end) =
-            (session.id.to_string(), Point { epoch: origin.end.epoch, offset: origin.end.offset });
+        let end = Point { epoch: origin.end.epoch, offset: origin.end.offset };
         let key = names::journal(&scope, 0);
         let mut records = Records::until(self, &origin.scope, Some(end)).await?;
         // `buffer` holds the part of the new journal that is not stored yet.
@@ -109,7 +138,7 @@ impl Sessions {
         // The flags say how a run's coding agent ended: stopped during a turn (`cut`), or exited on its own (`by_itself`). No
         // coding agent has run for this journal, so both are false.
         Record::End { cut: false, by_itself: false }.write(&mut buffer);
-        self.append_all(&key, stored_bytes, buffer.into()).await.map(drop)
+        self.append_all(&key, stored_bytes, buffer.into()).await
     }
 
     /// Copies the packs of a checkpoint from one scope to another. A pack that the store has lost is skipped. The missing pack

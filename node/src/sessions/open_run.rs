@@ -150,7 +150,7 @@ impl Sessions {
             } else if let Some(check_run) = session.spec.check_run() {
                 Box::pin(self.copy_for_check_run(origin, &check_run.revision, session)).await?;
             } else {
-                Box::pin(self.copy_origin(origin, session)).await?;
+                Box::pin(self.copy_origin(origin, session.id.to_string())).await?;
             }
             last_end = latest_before_run(conversation::journal_ends(self, &scope).await?);
         }

@@ -100,7 +100,7 @@ async function mistypeAndRetry(page) {
   await act(page, "Edit and retry");
   await sees(page, "which this replaces");
   const again = await start(page);
-  assert.deepEqual({ ...again.request, request_id: "" }, { ...failed.request, request_id: "" });
+  assert.deepEqual({ ...again.request, request_id: "" }, { ...failed.request, request_id: "", retry_of: failed.id });
   await until("the failure to be archived", async () =>
     /archived/.test(JSON.stringify((await session(failed.id)).status_reason ?? "")),
   );

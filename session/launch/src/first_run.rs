@@ -77,7 +77,8 @@ fn build(request: StartTaskRequest) -> LaunchRunnersRequest {
         god,
         include_uncommitted,
         include_commits,
-        // These two depend on the profile, so the node decides them.
+        // These depend on the profile or on another task, so the node decides them.
+        retry_of: _,
         unattended: _,
         chat_if_unchecked: _,
     } = request;

@@ -1814,6 +1814,7 @@ export interface ResolveLaunchRequest {
   isolation: ("ISOLATION_UNSPECIFIED" | "ISOLATION_PROCESS" | "ISOLATION_USER" | "ISOLATION_SANDBOX" | "ISOLATION_CONTAINER");
   profile: string;
   project: string;
+  retry_of?: string;
   unattended?: boolean;
   variables: string[];
 }
@@ -1823,7 +1824,9 @@ export interface ResolveLaunchResponse {
   command: string[];
   endpoint?: string;
   has_providers: boolean;
+  inherited: string[];
   isolation: ("ISOLATION_UNSPECIFIED" | "ISOLATION_PROCESS" | "ISOLATION_USER" | "ISOLATION_SANDBOX" | "ISOLATION_CONTAINER");
+  notes: string[];
   obstacles: Obstacle[];
   sees_host_login: boolean;
   unattended: boolean;
@@ -1998,6 +2001,7 @@ export interface Session {
   parent_runner: string;
   preview?: SessionPreview;
   project: string;
+  publishes_if_chosen: boolean;
   pull?: Pull;
   request?: string;
   result?: TaskResult;
@@ -2011,6 +2015,7 @@ export interface Session {
   wait?: string;
   waiting_messages: number;
   waits_for: string[];
+  was_asked_to_plan: boolean;
   withheld: string;
 }
 
@@ -2305,6 +2310,7 @@ export interface StartTaskRequest {
   prompt: string;
   pull_request: boolean;
   request_id: string;
+  retry_of?: string;
   token_limit: number;
   unattended?: boolean;
   upload?: Upload;

@@ -12,7 +12,7 @@ import { useAction, useQuery } from "../../state/query";
 import { go, parameter } from "../../state/route";
 import { store, stored } from "../../state/storage";
 import { isSubmit, Unkept } from "../session/Writing";
-import { draftOf, lastChecks, rememberStarted, type Draft } from "./draft";
+import { draftOf, lastChecks, rememberStarted, retryOf, type Draft } from "./draft";
 import { Field, Options, Tick, VERBATIM } from "./Field";
 import { ISOLATION_HINTS, ISOLATIONS } from "./isolation";
 import {
@@ -27,6 +27,7 @@ import {
   type LaunchForm,
 } from "./launchForm";
 import { Obstacles, useObstacles } from "./Obstacles";
+import { Origin, replacedBy } from "./Origin";
 import { BranchField, ModelPicker } from "./Pickers";
 import { useResolution } from "./resolution";
 
@@ -121,12 +122,6 @@ function useTyped(draft: Kept<Draft>, projects: Project[]): Draft {
   return { checks: isTask ? lastChecks(typed.project).read() : "", ...typed };
 }
 
-/** The failed task that this is another try of. */
-function replacedBy({ retries }: Draft) {
-  const row = rows.value.get(retries ?? "");
-  return row?.stage === "needs_you" && !row.live ? row : undefined;
-}
-
 async function afterStart(draft: Kept<Draft>, typed: Draft, form: LaunchForm, { ids, notes }: Started) {
   const { project = "" } = typed;
   store("project", project);
@@ -191,7 +186,7 @@ function Form({ draft, projects, found }: FormProps) {
     const request = {
       project: name,
       name: form.name.trim() || undefined,
-      ...(form.isTask ? taskOf(filled, typed) : launchOf(filled, resolved)),
+      ...(form.isTask ? { ...taskOf(filled, typed), retry_of: retryOf(typed) } : launchOf(filled, resolved)),
     };
     await obstacles.overcome(resolved.obstacles);
     if (!project) {
@@ -213,7 +208,7 @@ function Form({ draft, projects, found }: FormProps) {
       <What {...part} images={images} submit={submit} />
       <Pickers {...part} projects={projects} />
       {!project && <NewProject {...part} token={token} setToken={setToken} />}
-      <Origin {...part} typed={typed} />
+      <Origin typed={typed} resolved={resolution.shown} set={set} />
       <div class="chips">
         {!form.isShell && <AttachButton {...images} />}
         {form.isTask && <Tick label="Plan first" checked={form.plans} onChange={(plans) => set({ plans })} />}
@@ -289,30 +284,6 @@ function Pickers({ form, farm, project, projects, set, bind }: Part & { projects
         </Field>
       )}
     </div>
-  );
-}
-
-/** The task that this one builds on, or replaces. */
-function Origin({ form, typed, set }: Part & { typed: Draft }) {
-  const earlier = replacedBy(typed);
-  return (
-    <>
-      {form.after && (
-        <p class="note">
-          It builds on <strong>{form.after}</strong>, and starts when that has succeeded.{" "}
-          <button type="button" class="link" onClick={() => set({ after: undefined })}>
-            Start by itself
-          </button>
-        </p>
-      )}
-      {earlier && (
-        <Tick
-          label={`Archive ${earlier.name}, which this replaces`}
-          checked={!typed.keepsEarlier}
-          onChange={(archives) => set({ keepsEarlier: !archives })}
-        />
-      )}
-    </>
   );
 }
 

@@ -8,7 +8,7 @@ import { kept, type Kept } from "../../state/kept";
 import { rows, type Item } from "../../state/live";
 import { go } from "../../state/route";
 import { levelOf } from "./isolation";
-import type { Typed } from "./launchForm";
+import { SHELL, type Typed } from "./launchForm";
 
 const STARTED_MAX = 30;
 
@@ -18,6 +18,14 @@ export interface Draft extends Typed {
   retries?: string;
   /** That task stays in the lists. */
   keepsEarlier?: boolean;
+  /** The person wants nothing of that task but what the form shows. */
+  inheritsNothing?: boolean;
+}
+
+/** The task from which the node adds all that the form has no field for. */
+export function retryOf({ retries = "", inheritsNothing, project, mode = "task", agent }: Draft): string | undefined {
+  const isTask = mode === "task" && agent !== SHELL.agent;
+  return isTask && !inheritsNothing && project && rows.value.get(retries)?.project === project ? retries : undefined;
 }
 
 /** A retry has a `slot` of its own, so that it never mixes with another draft. */
@@ -49,11 +57,13 @@ function splitModel(command: string[]): [model: string, rest: string[]] {
 }
 
 /** For a task that was started elsewhere. */
-function draftFromSpec({ id, project, spec, request: stored, after }: Session): Draft {
+function draftFromSpec(session: Session): Draft {
+  const { id, project, spec, after } = session;
   const own = spec?.session;
-  const request = own?.prompt || stored || own?.message || "";
   const words = spec?.command ?? [];
+  const request = own?.prompt || session.request || own?.message || "";
   const [model, command] = splitModel(words.at(-2) === "--" ? words.slice(0, -2) : words);
+  const { branch = "", base_branch } = own?.repository ?? {};
   const group = rows.value.get(id)?.attempt_group;
   const attempts = group ? [...rows.value.values()].filter((row) => row.attempt_group === group).length : 1;
   return {
@@ -61,22 +71,22 @@ function draftFromSpec({ id, project, spec, request: stored, after }: Session): 
     prompt: withoutImages(request),
     images: imagesIn(request),
     agent: own?.program || undefined,
-    command: command.length > 1 && !own?.profile ? joinCommand(command) : undefined,
+    command: command.length > 1 ? joinCommand(command) : undefined,
     mode: own?.mode || undefined,
     model,
-    branch: own?.repository?.branch ?? "",
-    after: after.length === 1 ? after[0] : undefined,
+    branch: own?.target ?? (branch === base_branch ? "" : branch),
+    after,
     profile: own?.profile ?? "",
-    checks: own?.profile ? "" : (own?.checks?.commands.join("\n") ?? ""),
-    cost: own?.cost_limit?.from_file ? "" : fieldText(own?.cost_limit?.micro_usd, 1e6),
+    checks: own?.checks?.commands.join("\n") ?? "",
+    cost: fieldText(own?.cost_limit?.micro_usd, 1e6),
     minutes: fieldText(spec?.max_runtime_ms, 60_000),
     attempts: attempts > 1 ? String(attempts) : "",
     isolation: spec && levelOf(spec.isolation),
     unattended: spec?.unattended,
-    workspace: own?.workspace === "WORKSPACE_SCRATCH" ? "SCRATCH" : undefined,
+    workspace: /SCRATCH|WORKTREE/.exec(own?.workspace ?? "")?.[0],
     host: spec?.host,
-    plans: own?.plan ?? false,
-    publishes: Boolean(own?.publishing),
+    plans: session.was_asked_to_plan,
+    publishes: Boolean(own?.publishing) || session.publishes_if_chosen,
   };
 }
 
@@ -90,11 +100,16 @@ export function editAndRetry(session: Session, edit = (draft: Draft): Draft => d
   const typed = started()
     .read()
     .find(({ ids }) => ids.includes(session.id))?.draft;
-  const original = { ...(typed ?? draftFromSpec(session)), retries: session.id, keepsEarlier: undefined };
+  const original = {
+    ...(typed ?? draftFromSpec(session)),
+    retries: session.id,
+    keepsEarlier: undefined,
+    inheritsNothing: undefined,
+  };
   open(`retry-${session.id}`, (begun) => edit(begun ?? original));
 }
 
 /** Opens the form for a task whose pull request goes on top of this one's. */
 export function buildOn({ id, project, name, attempt_of }: Item): void {
-  open(`on-${id}`, (begun) => begun ?? { project, after: attempt_of || name, publishes: true });
+  open(`on-${id}`, (begun) => begun ?? { project, after: [attempt_of || name], publishes: true });
 }

@@ -39,13 +39,19 @@ const TEXTS = {
   minutes: "",
   attempts: "",
   name: "",
-  /** The name of the task that it builds on. */
-  after: "",
 };
 
 export type Text = keyof typeof TEXTS;
 /** Only what the person has set: the rest follows from that. */
-export type Typed = Partial<typeof TEXTS & { plans: boolean; publishes: boolean; unattended: boolean }>;
+export type Typed = Partial<typeof TEXTS & Choices>;
+
+interface Choices {
+  plans: boolean;
+  publishes: boolean;
+  unattended: boolean;
+  /** The names of the tasks that it builds on. */
+  after: string[];
+}
 
 export interface LaunchForm extends Required<Typed> {
   isShell: boolean;
@@ -93,6 +99,7 @@ export function formOf(
   const chosen = typed.workspace ?? (avoidsHome ? "SCRATCH" : "UNSPECIFIED");
   const workspace = hasRepository && chosen === "WORKTREE" ? "UNSPECIFIED" : chosen;
   const hasBranch = hasRepository && workspace !== "SCRATCH";
+  const after = typed.after ?? [];
   const mayPublish = hasBranch && connected.includes(project?.name ?? "");
   const publishes = Boolean(preset?.pull_request || (mayPublish && typed.publishes));
   return {
@@ -107,8 +114,10 @@ export function formOf(
     model: (agent !== SHELL.agent && typed.model) || "",
     hasRepository,
     workspace,
-    hasBranch: hasBranch && !typed.after,
-    branch: (hasBranch && !typed.after && typed.branch) || "",
+    after,
+    // Without a branch of its own, a successor has that of its predecessors.
+    hasBranch: hasBranch && (after.length === 0 || Boolean(typed.branch)),
+    branch: (hasBranch && typed.branch) || "",
     mayPublish,
     plans: typed.plans ?? false,
     publishes,
@@ -154,7 +163,7 @@ export function taskOf(form: LaunchForm, typed: Typed): Sparse<StartTaskRequest>
     attempts: form.attempts ? Array.from({ length: Number(form.attempts) }, () => ({})) : undefined,
     max_runtime_ms: timeLimitOf(form.minutes),
     host: form.host || undefined,
-    after: form.after ? [form.after] : undefined,
+    after: form.after.length > 0 ? form.after : undefined,
   };
 }
 
@@ -164,7 +173,7 @@ export function launchOf(form: LaunchForm, resolved: ResolveLaunchResponse): Spa
   const max_runtime_ms = timeLimitOf(form.minutes);
   const spec: Sparse<RunnerSpec> = { tty: true, host: form.host, command, isolation, unattended, max_runtime_ms };
   const choices: Sparse<LaunchChoices> = { ...commonChoices(form), agent, pull_request: form.publishes || undefined };
-  if (form.after) throw invalid(`only a task can build on ${form.after}`, "let it run as a task");
+  if (form.after.length > 0) throw invalid(`only a task can build on ${form.after.join(", ")}`, "let it run as a task");
   if (form.isShell) return { spec, choices };
   if ((choices.checks || form.preset?.checks) && !form.publishes)
     throw invalid(

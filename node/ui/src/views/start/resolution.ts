@@ -5,6 +5,7 @@ import { call, Failure, type Sparse } from "../../api/http";
 import type { Project, ResolveLaunchRequest, ResolveLaunchResponse } from "../../api/types";
 import { splitCommand } from "../../format";
 import { useQuery } from "../../state/query";
+import { retryOf, type Draft } from "./draft";
 import { isolationOf } from "./isolation";
 import { SHELL, type Typed } from "./launchForm";
 
@@ -42,7 +43,7 @@ function unusedName(projects: Project[]): string {
 const launched = ({ agent, command, isolation, unattended }: ResolveLaunchResponse): string =>
   JSON.stringify([agent, command, isolation, unattended]);
 
-export function useResolution(typed: Typed, project: Project | undefined, projects: Project[]): Resolution {
+export function useResolution(typed: Draft, project: Project | undefined, projects: Project[]): Resolution {
   const command = commandOf(typed, project);
   const request: Sparse<ResolveLaunchRequest> | undefined = command && {
     project: project?.name ?? unusedName(projects),
@@ -52,6 +53,7 @@ export function useResolution(typed: Typed, project: Project | undefined, projec
     isolation: isolationOf(typed.isolation),
     unattended: typed.unattended,
     host: typed.host,
+    retry_of: retryOf(typed),
   };
   // A query forgets its answer when its request changes.
   const query = useQuery("ResolveLaunch", request, { topics: ["host", "pool", "profile", "project"], every: 10_000 });
