@@ -84,6 +84,20 @@ fn only_the_leaver_loses_access_through_a_dead_leader_new_keys_and_an_outage() {
 }
 
 #[test]
+fn an_admin_who_has_signed_on_runs_the_farm_and_invites_a_person() {
+    let site = Site::new(1);
+    let issuer = format!("http://127.0.0.1:{}", Ports::free().grpc);
+    let settings = json!({"issuer": issuer, "client_id": "farm", "client_secret": SECRET});
+    let farm = site.plan(settings).agents(1).start();
+    farm.project("web");
+    site.drive(
+        &farm,
+        "actions",
+        json!({"issuer": issuer, "secret": SECRET, "login": farm.path("newcomer.yaml")}),
+    );
+}
+
+#[test]
 fn githubs_organizations_and_teams_give_roles_until_the_person_leaves() {
     run("github", 1, "github");
 }

@@ -9,6 +9,7 @@
 use std::time::{Duration, Instant};
 
 use stratavore_certs::SpkiHash;
+use stratavore_model::identity::bearer::BearerKind;
 use stratavore_model::identity::role::{Roles, UserRole};
 use stratavore_model::{Code, Millis, Rejected, Reply, State};
 use stratavore_proto::v1::{
@@ -96,15 +97,18 @@ impl Api {
         if request.role() == Role::Api {
             return self.create_api_token(caller, request).await;
         }
-        // Whoever joins with the token would outlast the removal of a lost phone.
-        let is_device = |state: &State| {
-            let bearer = state.key(&caller.credential_hash()).and_then(|key| key.bearer.as_ref());
-            bearer.is_some_and(|bearer| bearer.kind != stratavore_model::identity::bearer::BearerKind::Token)
-        };
-        if self.raft.read(is_device) {
-            let next = "use `stratavore token create` on a machine where you are logged in";
-            return Err(Rejected::new(Code::NotAllowed, "a device cannot create tokens", next).into());
-        }
+        // Whoever joins with the token would outlast the removal of a lost phone. A person who has just signed in at the identity
+        // provider may invite people, since they could also confirm a command line and do it there.
+        self.raft.read(|state| match state.key(&caller.credential_hash()) {
+            Some(key) if key.recent_until().is_some() && request.role() == Role::User => {
+                key.require_recent_sign_in(self.current_time(state))
+            }
+            Some(key) if key.bearer.as_ref().is_some_and(|bearer| bearer.kind != BearerKind::Token) => {
+                let next = "use `stratavore token create` on a machine where you are logged in";
+                Err(Rejected::new(Code::NotAllowed, "a device cannot create tokens", next))
+            }
+            _ => Ok(()),
+        })?;
         let request_id = std::mem::take(&mut request.request_id);
         self.await_stable_ca().await;
         if request.roles.is_none() && request.role() == Role::User {

@@ -4,9 +4,11 @@ import { change } from "../../api/http";
 import type { User } from "../../api/types";
 import { moment, rolesText } from "../../format";
 import { FormDialog, Opens, useFields } from "../../parts/Ask";
+import { Dialog } from "../../parts/Dialog";
 import { me } from "../../state/me";
 import { useQuery } from "../../state/query";
 import { provider } from "../../state/signOn";
+import { SignInAgain, useIsRecent } from "../settings/RecentSignIn";
 import { Field, Options } from "../start/Field";
 import { invite } from "./invitation";
 
@@ -35,32 +37,44 @@ function RoleFields({ bind, roles }: { bind: Bind; roles: Record<string, string>
 }
 
 export function Invite() {
+  const { through, recent_until_unix_ms } = me.value!;
+  // Whoever joined would outlast the removal of a lost device, so the node wants a fresh sign-in from one.
+  const isRefused = through === "device" && !recent_until_unix_ms;
   return (
     <Opens label="Invite" isPrimary>
-      {(close) => (me.value?.through === "device" ? <NoTokens close={close} /> : <Invitation close={close} />)}
+      {(close) => (isRefused ? <NoTokens close={close} /> : <Invitation close={close} />)}
     </Opens>
   );
 }
 
-/** The node refuses them to a device, because whoever joined would outlast the removal of a lost one. */
 function NoTokens({ close }: { close(): void }) {
   return (
-    <FormDialog title="Invite a person" verb="Close" submit={async () => {}} close={close}>
-      {provider.value && (
-        <p>
-          Add them to a group at {new URL(provider.value.issuer).host}, and send them{" "}
-          <code>{location.href.split("#")[0]}</code>. They appear here when they have signed in.
-        </p>
-      )}
+    <Dialog title="Invite a person" onClose={close}>
       <p>
-        This browser cannot make join tokens. Open the page with <code>stratavore ui</code> to make one.
+        This browser was signed in with a link, so it cannot give access that outlasts it. Open the page with{" "}
+        <code>stratavore ui</code> to invite somebody.
       </p>
-    </FormDialog>
+      <div class="buttons">
+        <button onClick={close}>Close</button>
+      </div>
+    </Dialog>
+  );
+}
+
+function ThroughProvider() {
+  if (!provider.value) return null;
+  return (
+    <p class="note">
+      For somebody with an account at {new URL(provider.value.issuer).host}, add them to a group there, and send them{" "}
+      <code>{location.href.split("#")[0]}</code>. An invitation is for others: their access lasts until you remove them
+      here.
+    </p>
   );
 }
 
 function Invitation({ close }: { close(): void }) {
   const [{ role, project, hours }, bind] = useFields({ role: "developer", project: "", hours: "24" });
+  const isRecent = useIsRecent();
   const submit = async () => {
     const roles = project ? { global: "", projects: { [project]: role } } : { global: role, projects: {} };
     const { command, until } = await invite(roles, Number(hours) * 3_600_000);
@@ -81,8 +95,16 @@ function Invitation({ close }: { close(): void }) {
       </>
     );
   };
+  if (!isRecent)
+    return (
+      <Dialog title="Invite a person" onClose={close}>
+        <ThroughProvider />
+        <SignInAgain />
+      </Dialog>
+    );
   return (
     <FormDialog title="Invite a person" verb="Make the invitation" submit={submit} close={close}>
+      <ThroughProvider />
       <RoleFields bind={bind} roles={ROLES} />
       <Field label="Valid for">
         <select {...bind("hours")}>
@@ -106,6 +128,12 @@ export function PersonActions({ user }: { user: User }) {
           {(close) => (
             <FormDialog title={`Remove ${name}?`} verb="Remove" isDanger submit={remove} close={close}>
               <p>They are signed out everywhere within seconds. The tasks that they have started keep running.</p>
+              {user.account && (
+                <p class="note waiting">
+                  Their account can never sign in again. To end their access for a while, change their groups at the
+                  provider instead.
+                </p>
+              )}
             </FormDialog>
           )}
         </Opens>
