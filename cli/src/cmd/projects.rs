@@ -248,12 +248,6 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
             .advise("update the nodes"));
     }
     response.project.iter().try_for_each(|project| confirm_stored(args, project))?;
-    for entry in args.sandbox.allow.iter().filter(|entry| is_loopback(entry)) {
-        view::print_message(&format!(
-            "warning: inside a sandbox, {} means the sandbox itself; to reach a server on the host, allow the host's name or network address, and add that address to `agent.egress_private`",
-            crate::filter::one_line(entry)
-        ));
-    }
     // These settings appear only in the verbose table.
     let verbose = request.sandbox.is_some()
         || args.weight.is_some()
@@ -262,14 +256,6 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
         || args.evidence.is_some();
     view::project::print(app.output(), response.project.as_slice(), verbose)?;
     OK
-}
-
-/// Whether an allowlist entry names an address that programs in a sandbox connect to without the egress proxy.
-fn is_loopback(entry: &str) -> bool {
-    let entry = entry.trim().to_ascii_lowercase();
-    let host =
-        entry.rsplit_once(':').filter(|_| !entry.ends_with(']')).map_or(entry.as_str(), |(host, _)| host);
-    ["localhost", "127.0.0.1", "[::1]"].contains(&host) || host.ends_with(".localhost")
 }
 
 fn confirm_stored(args: &SetArgs, project: &stratavore_proto::v1::Project) -> Result<()> {
@@ -312,21 +298,4 @@ async fn remove_project(app: &App, project: &str, request_id: Option<Uuid>) -> R
         view::json::print(&view::json::Object::new("RemovedProject", RemovedProjectJson { name: project }))?;
     }
     OK
-}
-
-#[cfg(test)]
-mod tests {
-    use super::is_loopback;
-
-    #[test]
-    fn entries_that_name_the_sandbox_itself_are_recognised() {
-        for entry in
-            ["localhost", "LocalHost:8080", "127.0.0.1:5432", "[::1]", "[::1]:80", "pay.localhost:81"]
-        {
-            assert!(is_loopback(entry), "{entry}");
-        }
-        for entry in ["big-1:8080", "10.0.0.1:5432", "localhost.example.com", "@npm", "[fd00::1]:80"] {
-            assert!(!is_loopback(entry), "{entry}");
-        }
-    }
 }

@@ -10,6 +10,13 @@ pub(crate) fn rules_to_proto(rules: SandboxRules) -> v1::SandboxRules {
 
 pub(crate) fn change_from_proto(change: v1::SandboxChange) -> Result<Box<SandboxChange>, Rejected> {
     let v1::SandboxChange { network, allow, disallow, image } = change;
+    if let Some(entry) = allow.iter().find(|entry| names_sandbox_itself(entry)) {
+        return Err(Rejected::bad_argument(
+            "allow",
+            format!("inside a sandbox, {:.255} means the sandbox itself", entry.trim()),
+            "to reach a server on the host, allow the host's name, and add its address to `agent.egress_private`",
+        ));
+    }
     let parse = |word: String| {
         let known = Network::ALL.into_iter().find(|network| network.as_str().eq_ignore_ascii_case(&word));
         known.ok_or_else(|| {
@@ -17,6 +24,19 @@ pub(crate) fn change_from_proto(change: v1::SandboxChange) -> Result<Box<Sandbox
         })
     };
     Ok(Box::new(SandboxChange { network: network.map(parse).transpose()?, allow, disallow, image }))
+}
+
+/// Whether programs in a sandbox connect to this entry of an allowlist without the egress proxy.
+fn names_sandbox_itself(entry: &str) -> bool {
+    let entry = entry.trim().to_ascii_lowercase();
+    let address = ["https://", "http://"].into_iter().find_map(|scheme| entry.strip_prefix(scheme));
+    let address = address.unwrap_or(&entry).trim_end_matches('/');
+    let host = match address.rsplit_once(':') {
+        Some((host, port)) if port.parse::<u16>().is_ok() => host,
+        _ => address,
+    };
+    ["localhost", "127.0.0.1", "[::1]"].contains(&host)
+        || (host.ends_with(".localhost") && !host.contains('/'))
 }
 
 /// The list of the session's project, and what people have allowed for the session alone.
@@ -102,6 +122,29 @@ fn move_into(sandbox: v1::SandboxStart, start: &mut v1::RunnerStart) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_entry_that_names_the_sandbox_itself_can_be_removed_but_not_added() {
+        for (entry, is_refused) in [
+            ("localhost", true),
+            (" LocalHost:8080", true),
+            ("http://127.0.0.1:5432/", true),
+            ("[::1]", true),
+            ("[::1]:80", true),
+            ("pay.localhost:81", true),
+            ("big-1:8080", false),
+            ("10.0.0.1:5432", false),
+            ("localhost.example.com", false),
+            ("@npm", false),
+            ("[fd00::1]:80", false),
+            ("git:http://localhost:3000/team/web", false),
+        ] {
+            let entries = vec![entry.to_owned()];
+            let added = v1::SandboxChange { allow: entries.clone(), ..Default::default() };
+            assert_eq!(change_from_proto(added).is_err(), is_refused, "{entry}");
+            change_from_proto(v1::SandboxChange { disallow: entries, ..Default::default() }).unwrap();
+        }
+    }
 
     #[test]
     fn x2_only_a_command_that_fails_is_left_outside_the_sandbox() {

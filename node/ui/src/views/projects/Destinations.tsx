@@ -1,7 +1,6 @@
 // What a project's sandboxes may reach.
 
 import { useState } from "preact/hooks";
-import { invalid } from "../../amounts";
 import { change, type Sparse } from "../../api/http";
 import type { Project, SandboxChange } from "../../api/types";
 import { Problem, Section } from "../../parts/small";
@@ -17,8 +16,6 @@ const NETWORKS: Record<string, string> = {
   none: "The network is off: a sandbox reaches only the model, whatever is listed here.",
 };
 
-const LOOPBACK = /^(([^:]+\.)?localhost|127\.0\.0\.1|\[::1\])(:\d+)?$/i;
-
 export function Destinations({ project, onChange }: { project: Project; onChange(): void }) {
   const { network = "", allowed = [] } = project.sandbox ?? {};
   const mayChange = isOperator(project.name);
@@ -27,14 +24,7 @@ export function Destinations({ project, onChange }: { project: Project; onChange
   const update = (sandbox: Sparse<SandboxChange>) =>
     change("UpdateProject", { project: project.name, sandbox }).then(onChange);
   const allow = async () => {
-    const entries = text.split(/[\s,]+/).filter(Boolean);
-    const own = entries.find((entry) => LOOPBACK.test(entry));
-    if (own)
-      throw invalid(
-        `inside a sandbox, ${own} means the sandbox itself`,
-        "to reach a server on the host, allow the host's name, and add its address to `agent.egress_private`",
-      );
-    await update({ allow: entries });
+    await update({ allow: text.split(/[\s,]+/).filter(Boolean) });
     setText("");
   };
   return (
