@@ -1,9 +1,10 @@
 //! Benchmarks the web page in Chromium, served by `stratavore ui`. The script `node/ui/test/bench.mjs` takes the
 //! measurements.
 
-use serde_json::Value;
+use serde_json::{Value, json};
+use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::Plan;
-use stratavore_chaos::sessions::SessionFarm;
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
 use crate::bench::{Figure, launch, output};
 
@@ -38,12 +39,36 @@ pub fn in_a_browser() -> Vec<Figure> {
     ]
 }
 
-/// Measures how soon a list of 2,000 tasks is there, and answers a key in its search.
+const TASKS: usize = 2000;
+/// Half of the tasks are run, so many at a time.
+const BATCH: usize = 25;
+/// Tasks that leave a change to review, only answer, and fail.
+const ENDINGS: [&str; 4] =
+    ["run: mktemp fix-XXXXXX", "run: mktemp test-XXXXXX", "say: It is not flaky.", "status: 400"];
+
+fn launch_batch(farm: &SessionFarm, module: usize, steps: &str, flags: &[&str]) {
+    let prompt = format!("run: : Find out why the test of module {module} is flaky ;; {steps}");
+    let line = format!("launch bench --detach --count {BATCH} --workspace scratch --isolation process");
+    let task = ["--task", &prompt, "--", "claude", "--allowedTools=Bash"];
+    farm.cli(&[&Vec::from_iter(line.split(' '))[..], flags, &task].concat()).ok();
+}
+
+/// Measures how soon a list of 2,000 tasks is there, and answers a key in its search. Half have ended, and half are queued.
 #[must_use]
 pub fn many_tasks() -> Vec<Figure> {
     let farm = SessionFarm::start(Plan::default(), 1);
     farm.cli(&["new", "bench", "--path", "/", "--max-runners", launch::MAX_RUNNERS]).ok();
-    let printed = stratavore_chaos::page::drive(&farm, &farm.endpoints(), "list", &[]);
+    let batches = TASKS / BATCH;
+    for module in 0..batches / 2 {
+        launch_batch(&farm, module, ENDINGS[module % ENDINGS.len()], &[]);
+        eventually_true("the tasks to end", TIMEOUT, || {
+            farm.cli(&["runners", "-o", "json"]).ok().json()["items"] == json!([])
+        });
+    }
+    for module in batches / 2..batches {
+        launch_batch(&farm, module, ENDINGS[0], &["--label", "nowhere=yes"]);
+    }
+    let printed = stratavore_chaos::page::drive(&farm, &farm.endpoints(), "list", &[&TASKS.to_string()]);
     let figures: Value =
         printed.lines().find_map(|line| serde_json::from_str(line).ok()).expect("a line of figures");
     let of = |name: &str| figures[name].as_f64().expect("a figure");

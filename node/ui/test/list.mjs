@@ -1,9 +1,9 @@
-// Prints figures for a list of 2,000 tasks as one line of JSON. No host fits them, so they stay queued.
+// Prints figures for the list of tasks as one line of JSON. Argument: how many tasks the cluster has.
 
-import { cli, newContext, scenario, serve, sleep } from "./browser.mjs";
+import assert from "node:assert/strict";
+import { newContext, scenario, serve, sleep, texts } from "./browser.mjs";
 
-const TASKS = 2000;
-const BATCH = 100;
+const tasks = Number(process.argv[2]);
 const ui = serve();
 
 const median = (values) => values.toSorted((a, b) => a - b)[values.length >> 1];
@@ -24,7 +24,12 @@ async function open() {
   await page.evaluate(() => history.replaceState(null, "", "#/sessions"));
   await page.reload();
   const ms = await page.evaluate("shown");
-  await page.getByRole("button", { name: /^2,000 Queued/ }).waitFor();
+  const counts = await texts(page, ".tile strong");
+  assert.equal(
+    counts.reduce((sum, text) => sum + Number(text.replace(",", "")), 0),
+    tasks,
+  );
+  console.error("listed:", String(await texts(page, ".tile")));
   return { page, ms };
 }
 
@@ -46,13 +51,6 @@ async function keystrokes(page) {
 }
 
 await scenario(async () => {
-  for (let at = 0; at < TASKS / BATCH; at++)
-    await cli(
-      `launch bench --detach --count ${BATCH} --label nowhere=yes --workspace scratch --task`,
-      `Find out why the test of module ${at} is flaky, and fix it`,
-      "--",
-      "claude",
-    );
   const loads = [];
   let keys;
   while (loads.length < 5) {
