@@ -1,5 +1,6 @@
-//! Tries what the product's client assumes on a real repository, with the bot's token. It leaves pull requests, branches and a label there.
+//! Tries what the product's client assumes on a real repository, with the bot's token. It leaves issues, pull requests, branches and a label.
 
+mod person;
 mod pushes;
 mod reactions;
 mod report;
@@ -15,6 +16,7 @@ use stratavore_forge::{
     PostKind, Result, StatusState, Thread, ThreadId, Update, Upload, connect, locate,
 };
 
+use person::Person;
 pub use report::Report;
 use work_tree::{GitLogin, WorkTree};
 
@@ -49,6 +51,7 @@ struct Scratch {
     /// Begins the name of each branch.
     name: String,
     tree: WorkTree,
+    person: Person,
     maintainer: Option<GitLogin>,
     patience: Duration,
 }
@@ -111,6 +114,7 @@ impl Target {
             name: format!("{NAME}-{}", now()),
             maintainer: self.workflow_token.clone().map(|token| (login.0.clone(), token)),
             tree: WorkTree::new(&address.git_url, login)?,
+            person: Person::new(&address, &self.token)?,
             patience: self.patience,
             client,
             access,
@@ -169,7 +173,12 @@ async fn threads(scratch: &Scratch, report: &mut Report) -> Result<()> {
     Box::pin(check.ci_and_images()).await?;
     let head = client.branch_head(&new.branch).await?;
     Box::pin(stacks::check(scratch, &new.branch, &head, report)).await?;
-    report.skip("issues, requests for a review, and people's attachments", "these need a second account");
+    Box::pin(stacks::merged_parent(scratch, report)).await?;
+    Box::pin(stacks::dependencies(scratch, report)).await?;
+    report.skip(
+        "labelled issues, requests for a review, and people's attachments",
+        "these need a second account",
+    );
     Ok(())
 }
 

@@ -1,5 +1,6 @@
 //! What people do in a repository, and what they see there. It does not use the product's client, which it is to check.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -424,6 +425,13 @@ impl Repo {
         self.bare().attempt(&["cat-file", "blob", &format!("{revision}:{path}")]).ok()
     }
 
+    /// The content of each file that a pull request of `head` into `base` shows. `None` stands for a deletion.
+    pub fn changes(&self, base: &str, head: &str) -> BTreeMap<String, Option<String>> {
+        let range = format!("{base}...{head}");
+        let paths = self.bare().run(&["diff", "-z", "--name-only", "--no-renames", &range, "--"]);
+        paths.split_terminator('\0').map(|path| (path.to_owned(), self.file(head, path))).collect()
+    }
+
     /// The commits of a branch or of a range such as `main..fix`, the newest first.
     pub fn log(&self, range: &str) -> Vec<Commit> {
         self.bare().log(range)
@@ -452,7 +460,7 @@ impl Repo {
     }
 
     pub(crate) fn list(&self, path: &str) -> Vec<Value> {
-        let mut all = std::collections::BTreeMap::new();
+        let mut all = BTreeMap::new();
         for page in 1.. {
             let (known, answer) = (
                 all.len(),

@@ -88,7 +88,7 @@ impl LaunchTasks {
     }
 
     /// Launches on behalf of `person`. After a refusal the caller must roll back.
-    pub(super) fn apply_for(&self, tx: &mut Tx<'_>, person: &Actor) -> CommandResult {
+    pub(crate) fn apply_for(&self, tx: &mut Tx<'_>, person: &Actor) -> CommandResult {
         let order = Self::check(&self.tasks)?;
         let mut rest = &self.ids[..];
         let ids: Option<Vec<_>> =

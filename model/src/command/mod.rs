@@ -46,7 +46,7 @@ mod init_store;
 mod join_session;
 mod kill;
 mod label_host;
-mod launch;
+pub(crate) mod launch;
 mod launch_tasks;
 mod mark_lease_bounded;
 mod move_session;

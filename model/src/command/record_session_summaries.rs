@@ -113,7 +113,9 @@ impl RecordSessionSummaries {
         }
         // Only the host has read the file of a task that starts from a repository or from other tasks.
         let limit_of = |summary: &Summary| summary.start.as_ref()?.cost_limit;
-        if let Some(amount) = limit_of(after).filter(|_| limit_of(&before).is_none()) {
+        if let Some(amount) =
+            limit_of(after).filter(|_| limit_of(&before).is_none() && session.payer() == session.id)
+        {
             let own = session
                 .spec
                 .session

@@ -59,6 +59,7 @@ fn clear_fields_of_version_11(summary: &mut Summary) {
     if let Some(report) = &mut summary.report {
         (report.setup_edits, report.discarded) = Default::default();
         report.interruptions.clear();
+        report.steps.clear();
         report.setup = None;
     }
 }

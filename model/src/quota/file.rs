@@ -140,24 +140,24 @@ pub(crate) fn record_launch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
         tx.put(ProjectRecord { file: spec.file.clone(), ..project.clone() }.into());
     }
     let Some(session) = spec.session.as_ref().filter(|_| spec.has_coding_agent()) else { return };
+    let payer = tx.state().session(session.id).map_or(session.id, crate::SessionRecord::payer);
     // A person's launch may have had no budget, and a restore loses it. What a forge causes always has one (rule G6).
     let needs_one = || {
         spec.publishing().is_some_and(|run| run.woken)
-            && budgets(tx.state(), Some(&format!("session:{}", session.id)))
-                .all(|budget| budget.increment.is_some())
+            && budgets(tx.state(), Some(&format!("session:{payer}"))).all(|budget| budget.increment.is_some())
     };
     let tokens = (spec.token_limit > 0 && (!session.resumes || needs_one())).then_some(spec.token_limit);
     let of_forge = tx.state().forge(&runner.project).and_then(|forge| forge.rules.micro_usd_limit);
     let dollars = of_forge.filter(|amount| {
         spec.is_guarded()
             && needs_one()
-            && cost_limit::budget(tx.state(), session.id).is_none_or(|own| own.amount > *amount)
+            && cost_limit::budget(tx.state(), payer).is_none_or(|own| own.amount > *amount)
     });
     for (unit, amount) in [(Unit::Tokens, tokens), (Unit::MicroUsd, dollars)] {
         let Some(amount) = amount else { continue };
         // This gives a new session one budget for its whole life. The session is stopped when that is used up.
         let budget = Budget {
-            scope: format!("session:{}", session.id),
+            scope: format!("session:{payer}"),
             period: Period::Total,
             unit,
             action: Action::Stop,
@@ -170,7 +170,7 @@ pub(crate) fn record_launch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
     match session.cost_limit {
         Some(amount) if !session.resumes => cost_limit::create(tx, session.id, amount),
         Some(amount) if session.run.cost_limit == crate::session::run::LimitOrder::Replace => {
-            cost_limit::replace(tx, session.id, amount)
+            cost_limit::replace(tx, payer, amount)
         }
         _ => {}
     }

@@ -47,6 +47,8 @@ pub struct TaskReport {
     pub interruptions: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub setup: Option<Box<crate::setup::SetupReport>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<String>,
 }
 
 impl TaskReport {
@@ -60,6 +62,9 @@ impl TaskReport {
             self.later_replies = vec!["[… more replies are in the transcript …]".into()];
         }
         self.cause.iter_mut().for_each(shorten);
+        // A host fails a plan that has more.
+        self.steps.truncate(ENTRIES_MAX);
+        self.steps.iter_mut().for_each(shorten);
         if let Some(setup) = &mut self.setup {
             setup.truncate();
         }

@@ -177,6 +177,15 @@ impl SessionRecord {
             let failure = predecessor.handed.as_ref()?.accepted_despite.as_ref()?;
             Some(format!("it builds on {}, which was accepted in spite of this: {failure}", predecessor.name))
         }));
+        if let steps @ [_, ..] = self.proposed_steps() {
+            remarks.push(format!(
+                "approval starts a stack of {} pull requests: {}",
+                steps.len(),
+                steps.join("; ")
+            ));
+        } else if self.task.plan_part.as_ref().is_some_and(|part| part.has_next) {
+            remarks.push("other tasks do the later steps of its plan; `stratavore pr` lists them".into());
+        }
         if self.is_planning() && summary.own_changes() > 0 {
             remarks.push(
                 "it has changed files already; nothing new is checked, published or handed on before the plan is approved".into(),

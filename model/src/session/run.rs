@@ -161,8 +161,12 @@ impl SessionSpec {
         let (LimitOrder::Replace, Some(limit)) = (self.run.cost_limit, self.cost_limit) else {
             return Ok(());
         };
-        let spent = cost_limit::spent(state, self.id);
-        match cost_limit::budget(state, self.id) {
+        let payer = state.session(self.id).filter(|row| row.task.plan_part.is_some()).map(|row| row.payer());
+        let budget = cost_limit::budget(state, payer.unwrap_or(self.id));
+        // The steps of a plan share one limit.
+        let spent =
+            payer.and(budget).map_or_else(|| cost_limit::spent(state, self.id), |shared| shared.spent);
+        match budget {
             Some(budget) if budget.increment.is_none() => refuse(
                 format!(
                     "an operator or the forge has given this session a budget of {}",

@@ -58,6 +58,8 @@ pub struct TaskRecord {
     /// The branch of the project's repository that its upload, an update or a fork has given it. Read it with [`SessionRecord::source_branch`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub branch: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plan_part: Option<crate::workflow::steps::PlanPart>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
@@ -142,7 +144,7 @@ pub fn shortened_request(request: &str) -> String {
     text
 }
 
-fn prompt_in(spec: &RunnerSpec) -> Option<&str> {
+pub(crate) fn prompt_in(spec: &RunnerSpec) -> Option<&str> {
     let session = spec.session.as_deref()?;
     match (&session.prompt, &spec.command[..]) {
         (Some(prompt), _) => Some(prompt),

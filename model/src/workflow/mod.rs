@@ -9,6 +9,7 @@
 pub mod attempts;
 mod gate;
 pub(crate) mod order;
+pub mod steps;
 #[cfg(test)]
 mod tests;
 

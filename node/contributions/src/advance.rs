@@ -92,6 +92,7 @@ impl Contribution {
         report.minutes = session.minutes;
         report.limit_warning.clone_from(&session.limit_warning);
         report.has_preview = session.has_preview;
+        report.has_next_step = session.has_next_step;
         if self.status.title.is_empty() {
             self.status.title = text::plain(&session.title);
         }

@@ -237,6 +237,9 @@ pub(crate) struct Report {
     pub(crate) title: Option<String>,
     /// The change settles only a part of its issue.
     pub(crate) is_partial: bool,
+    /// See [`crate::Session::has_next_step`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_next_step: bool,
     /// Set if the last push has moved it within a stack.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) moved: Option<crate::stack::Moved>,

@@ -43,7 +43,11 @@ impl Contribution {
             self.say(thread, format!("{key}-{number}"), for_forge::prose(&rest[..end]));
             rest = &rest[end..];
         }
-        let footer = if self.has_person_waiting() { messages::PLAN_IS_REVISED.into() } else { footer };
+        let footer = match session.proposed_steps {
+            _ if self.has_person_waiting() => messages::PLAN_IS_REVISED.into(),
+            0 => footer,
+            count => format!("{footer} Approval starts a stack of {count} pull requests."),
+        };
         let text = paragraphs([for_forge::prose(rest), self.new_notes(thread, turn), footer]);
         self.say(thread, key.clone(), text);
         self.notes.closing_questions.insert(key);

@@ -316,7 +316,7 @@ impl Contribution {
         {
             report.title = Some(title);
         }
-        report.is_partial = statement.closes_issue == Some(false);
+        report.is_partial = statement.closes_issue == Some(false) || session.has_next_step;
         let description = self.wording.description.as_ref().or(statement.description.as_ref());
         let was_chosen = std::mem::replace(&mut report.is_story_chosen, self.wording.description.is_some());
         let unstated = (session.has_model && description.is_none()).then(|| messages::UNSTATED.into());

@@ -118,9 +118,9 @@ impl Contribution {
             .last()
             .filter(|message| text::skips_ci(message))
             .map(|_| ("has a commit message that would skip CI".into(), ""));
-        let own = Vec::from_iter(
-            self.origin().into_iter().chain(self.requested_issues()).map(|id| dialect.reference(id)),
-        );
+        let own = self.origin().into_iter().chain(self.requested_issues());
+        let own =
+            Vec::from_iter(own.filter(|_| !self.notes.report.has_next_step).map(|id| dialect.reference(id)));
         let files =
             ci_files.iter().map(|(path, blob)| (format!("changes the CI definition {path}"), blob.as_str()));
         let closed = messages

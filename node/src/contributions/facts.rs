@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use stratavore_contributions::referred::Threads;
 use stratavore_contributions::{
     Activity, Answer, Budget, Contribution, Cost, Facts, OpenQuestion, Permission, Question, Session,
 };
@@ -65,7 +66,7 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
             }
         }
         let owner = session.owning_runner(state);
-        let scope = format!("session:{}", session.id);
+        let scope = format!("session:{}", session.payer());
         let total = |unit| {
             spending::budgets(state, Some(&scope))
                 .find(|budget| (budget.period, budget.unit) == (Period::Total, unit))
@@ -105,7 +106,7 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
             takes_corrections: state.is_version_at_least(CORRECTIONS_VERSION)
                 && mailbox::takes_messages(state, session)
                 && crate::sessions::mail::host_delivers_corrections(state, session),
-            threads: crate::forges::threads_of(&session.spec),
+            threads: threads(state, session),
             has_model: session.spec.has_coding_agent(),
             has_preview: session.has_preview(),
             can_be_committed_at_rest: can_be_committed_at_rest(state, session),
@@ -118,6 +119,8 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
 
             is_planning: session.is_planning(),
             plan: session.waiting_plan(state),
+            proposed_steps: session.proposed_steps().len(),
+            has_next_step: session.task.plan_part.as_ref().is_some_and(|part| part.has_next),
             cost: Cost {
                 tokens: usage.tokens(),
                 micro_usd: usage.micro_usd,
@@ -132,6 +135,18 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
     let lineage =
         is_open.then(|| super::lineage::of(state, session_of(state, project, contribution))).flatten();
     Facts { session, answer, lineage, ..Facts::default() }
+}
+
+fn threads(state: &State, session: &SessionRecord) -> Threads {
+    let mut threads = crate::forges::threads_of(&session.spec);
+    let lead = state.session(session.payer()).filter(|lead| lead.id != session.id);
+    let pull = lead.and_then(|lead| {
+        lead.earlier_pulls(state).chain(state.contribution_of(lead)).find(|row| row.status.issue > 0)
+    });
+    if let Some(Ok(lead)) = pull.map(Contribution::of_row) {
+        threads.add_origin_of(&lead);
+    }
+    threads
 }
 
 /// Only a run of the session asks a reviewer, and takes over the checks of a branch into which its earlier work was merged.
@@ -193,7 +208,11 @@ fn queue_reason(state: &State, session: &SessionRecord, now: Millis) -> String {
 
 fn activity(state: &State, session: &SessionRecord, now: Millis) -> Activity {
     let waiting = |reason: String| {
-        Activity::Waiting(format!("the session waits: {}", Secrets::of(state, session).hide(&reason)))
+        let reason = Secrets::of(state, session).hide(&reason);
+        Activity::Waiting(match reason.strip_prefix("it waits ") {
+            Some(rest) => format!("the session waits {rest}"),
+            None => format!("the session waits: {reason}"),
+        })
     };
     match session.wait(state) {
         Some(Wait::Host | Wait::RunnerQuota | Wait::Quota(_) | Wait::RestartDelay { .. }) => {

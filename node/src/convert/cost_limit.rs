@@ -109,7 +109,7 @@ pub(crate) fn check(
 
 /// The limit to show for a session, in millionths of a dollar.
 pub(super) fn enforced(session: &SessionRecord, state: &State) -> Option<u64> {
-    let budget = cost_limit::budget(state, session.id)
+    let budget = cost_limit::budget(state, session.payer())
         .filter(|budget| budget.action != Action::Warn && session.spec.exemption.is_empty())?;
     Unenforceable::of_session(session, state)
         .is_none_or(|why| why == Unenforceable::ProxyOff)

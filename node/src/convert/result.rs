@@ -26,7 +26,7 @@ macro_rules! report {
 
 report! {
     answer, answer_is_cut, problem, denied, was_blocked, left_running, edited_tests, added_tests, rewritten, elsewhere,
-    withheld_from_start, by_products, ignored, setup_failure, later_replies, cause, setup_edits, discarded, interruptions
+    withheld_from_start, by_products, ignored, setup_failure, later_replies, cause, setup_edits, discarded, interruptions, steps
 }
 
 pub(crate) fn to_proto(session: &SessionRecord, state: &State) -> Option<v1::TaskResult> {

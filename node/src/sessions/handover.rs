@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stratavore_adapter::answer::Answer;
+use stratavore_adapter::answer::{APPROVAL_MARK, Answer, report};
 use stratavore_checkpoint::{Checkpoint, MergePlan, TaskRun, Tip};
 use stratavore_journal::change::{Warning, WarningKind};
 use stratavore_journal::conversation::{self, Records, covers_turn};
@@ -22,6 +22,9 @@ use crate::error::ApiError;
 
 /// Of all answers together. They may have to fit into one argument of a program.
 const ANSWERS_BYTES_MAX: usize = 64 << 10;
+/// For a step of a plan, these take the place of that.
+const PLAN_BYTES_MAX: usize = 48 << 10;
+const STEP_REPORT_BYTES_MAX: usize = 4 << 10;
 
 /// What one run of a predecessor has left.
 struct Legacy {
@@ -34,6 +37,9 @@ struct Legacy {
     /// See [`Handover::root`].
     root: Checkpoint,
     answer: Answer,
+    /// As in [`Handover`], like the next.
+    approved_plan: Option<String>,
+    earlier_steps: Vec<Predecessor>,
     pinned: Option<Box<Pinned>>,
     terms: Option<Box<Terms>>,
     warnings: Box<Source>,
@@ -152,13 +158,13 @@ impl Sessions {
             }
         }
         let ancestry = self.raft.read(|state| ancestry(state, &handed));
-        let mut legacies = BTreeMap::new();
-        let mut predecessors = Vec::new();
-        let mut tips = Vec::new();
+        let is_step = session.payer() != session.id;
+        let (mut legacies, mut predecessors, mut tips) = (BTreeMap::new(), Vec::new(), Vec::new());
         let mut warnings = Box::<HandedWarnings>::default();
         for (one, named) in handed.iter().zip(session.predecessors()) {
             let legacy = Box::pin(self.legacy(one, &named.name)).await?;
-            let answer = legacy.answer.report(ANSWERS_BYTES_MAX / handed.len()).unwrap_or_default();
+            let bytes_max = if is_step { STEP_REPORT_BYTES_MAX } else { ANSWERS_BYTES_MAX / handed.len() };
+            let answer = legacy.answer.report(bytes_max).unwrap_or_default();
             let lacks = &legacy.last.checkpoint;
             let left_out = lacks.left_out.iter().take(lacks.unsaved as usize).cloned().collect();
             predecessors.push(Predecessor {
@@ -196,19 +202,32 @@ impl Sessions {
             predecessors,
             root: first.root.clone(),
             sides: Vec::new(),
+            approved_plan: first.approved_plan.clone().filter(|_| is_step),
+            earlier_steps: if is_step { first.earlier_steps.clone() } else { Vec::new() },
             plan: Some(plan),
             merges_branch: self.raft.read(|state| names_own_branch(state, session)),
         };
+        self.copy_handed_packs(&handover, &legacies, first, &scope).await?;
+        let journal = first_journal(first, handover, &warnings);
+        self.append_all(&names::journal(&scope, 0), 0, journal.into()).await.map(drop)
+    }
+
+    async fn copy_handed_packs(
+        &self,
+        handover: &Handover,
+        legacies: &BTreeMap<RunKey, Legacy>,
+        first: &Legacy,
+        scope: &str,
+    ) -> Result<(), ApiError> {
         let mut copied = BTreeSet::new();
         for checkpoint in Vec::from_iter(handover.checkpoints()) {
             let holder = legacies.values().find(|legacy| {
                 [&legacy.last.checkpoint, &legacy.root].contains(&checkpoint)
                     || legacy.inherited.contains(checkpoint)
             });
-            self.copy_packs(checkpoint, &holder.unwrap_or(first).scope, &scope, &mut copied).await?;
+            self.copy_packs(checkpoint, &holder.unwrap_or(first).scope, scope, &mut copied).await?;
         }
-        let journal = first_journal(first, handover, &warnings);
-        self.append_all(&names::journal(&scope, 0), 0, journal.into()).await.map(drop)
+        Ok(())
     }
 
     async fn legacy(&self, handed: &Handed, name: &str) -> Result<Legacy, ApiError> {
@@ -228,16 +247,27 @@ impl Sessions {
             (None, None, None, Answer::default(), None, None);
         let mut earlier = BTreeSet::new();
         let mut inherited = Vec::new();
+        let (mut approved_plan, mut earlier_steps) = (None, Vec::new());
         let mut warnings = Box::new(Source::handing_on(&handed.checkpoint));
         while let Some(record) = records.next(self).await? {
             warnings.see(&record);
             match record {
                 Record::Said { role, text } => answer.see(&role, &text),
+                Record::Message(message) if message.text.starts_with(APPROVAL_MARK) => {
+                    if let Some(plan) = answer.text() {
+                        approved_plan = Some(report(plan, &[], PLAN_BYTES_MAX));
+                        earlier_steps.clear();
+                    }
+                }
                 Record::Pinned(found) => pinned = Some(found),
                 Record::Terms(found) => terms = Some(found),
                 Record::Handover(handover) => {
                     inherited.extend(handover.checkpoints().cloned());
                     root = Some(handover.root);
+                    if handover.approved_plan.is_some() {
+                        approved_plan = handover.approved_plan;
+                        earlier_steps = [handover.earlier_steps, handover.predecessors].concat();
+                    }
                 }
                 Record::Checkpoint(found) => {
                     if first.is_none() && covers_turn(&found, 0) {
@@ -256,7 +286,19 @@ impl Sessions {
         let last =
             last.ok_or_else(|| Error::Unavailable(format!("the store lacks the last files of {name}")))?;
         let root = root.or(first).unwrap_or_else(|| last.checkpoint.clone());
-        Ok(Legacy { scope, root, earlier, inherited, last, answer, pinned, terms, warnings })
+        Ok(Legacy {
+            scope,
+            root,
+            earlier,
+            inherited,
+            last,
+            answer,
+            approved_plan,
+            earlier_steps,
+            pinned,
+            terms,
+            warnings,
+        })
     }
 }
 

@@ -111,7 +111,7 @@ message!(model::SessionRecord as SessionRow {
     task: TaskRecord {
         kind: is_task, result: result, kept_acceptance: kept_acceptance, dismissed_warnings: dismissed_warnings, is_archived: is_archived,
         check_runs: check_runs, earlier_pulls: earlier_pulls, request: request, branch: branch,
-        lacks_setup: lacks_setup, late_warnings: late_warnings, kept_stop: kept_stop
+        lacks_setup: lacks_setup, late_warnings: late_warnings, kept_stop: kept_stop, plan_part: plan_part
     }
 });
 message!(model::session::ResumePoint as Joint { epoch, host, after, at: at_ms });

@@ -80,8 +80,9 @@ impl Widened for BusyHost {
 message!(TaskReport as TaskReport {
     answer, answer_is_cut, problem, denied, was_blocked, left_running, edited_tests, added_tests, rewritten, elsewhere,
     withheld_from_start, by_products, ignored, assessment, setup_failure, later_replies, cause, setup, setup_edits, discarded,
-    interruptions
+    interruptions, steps
 });
+message!(stratavore_model::workflow::steps::PlanPart as PlanPart { payer, has_next });
 message!(Assessment as Assessment { commit, base, evidence, opinion });
 message!(Evidence as Evidence { change, new_tests, old_tests });
 message!(Conclusion as Conclusion { holds, text, output });

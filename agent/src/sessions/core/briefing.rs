@@ -24,7 +24,11 @@ pub fn for_model(handover: &Handover, terms: &Terms) -> String {
     if !terms.conflicts.is_empty() {
         parts.push(format!("{NOTICE_MARK}Do this first. {}", how_to_resolve()));
     }
-    for predecessor in handover.predecessors.iter().filter(|predecessor| !predecessor.answer.is_empty()) {
+    if let Some(plan) = &handover.approved_plan {
+        parts.push(format!("{NOTICE_MARK}The user has approved this plan:\n{}", quoted(plan)));
+    }
+    let earlier = handover.earlier_steps.iter().chain(&handover.predecessors);
+    for predecessor in earlier.filter(|predecessor| !predecessor.answer.is_empty()) {
         let cut = if predecessor.is_cut { ", without its end, which was too long" } else { "" };
         parts.push(format!(
             "{NOTICE_MARK}The last answer of {}{cut}:\n{}",

@@ -32,6 +32,7 @@ mod messages;
 pub mod opening;
 pub mod opinion;
 pub mod own_edit;
+pub(super) mod plan_steps;
 mod progress;
 pub mod project_setup;
 mod repetition;

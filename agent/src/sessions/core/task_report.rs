@@ -25,6 +25,8 @@ pub struct Expectations {
     /// The run only repeats the exit code of an earlier one.
     pub has_ended_before: bool,
     pub has_evidence: bool,
+    /// It plans work that is to be published.
+    pub may_propose_steps: bool,
     /// The profile for its second opinion.
     pub reviewer: Option<String>,
 }
@@ -41,6 +43,7 @@ pub(super) fn of_history(history: &History) -> TaskReport {
         later_replies: fit(history.answer.later_replies().to_vec(), REPLIES_BYTES_MAX),
         was_blocked: facts.was_blocked(),
         cause: None,
+        steps: Vec::new(),
         setup: history.setup.clone().map(|progress| Box::new(progress.into())),
         problem: facts.error,
         denied: facts.denied.into(),
@@ -128,9 +131,15 @@ impl Expectations {
                 unfinished.map(|reason| format!("its last request is still unfinished: {reason}"));
             unfinished.or_else(|| journal.task.problem.clone().filter(|_| self.has_request))
         };
+        let (steps, bad_plan) = match journal.plan_steps.clone().filter(|_| self.may_propose_steps) {
+            Some(Err(problem)) => (Vec::new(), Some(problem)),
+            Some(Ok(steps)) => (steps, None),
+            None => (Vec::new(), None),
+        };
         TaskReport {
             cause: cause.map(|cause| cause.as_str().into()),
-            problem,
+            problem: problem.or(bad_plan),
+            steps,
             was_blocked: journal.task.was_blocked && self.has_request,
             assessment: self
                 .missing_assessment(journal)

@@ -88,7 +88,7 @@ impl Preparation<'_> {
             self.progress.warn(note);
         }
         if self.plan.work.is_planning {
-            ask_for_plan(&mut self.plan.start, begins);
+            ask_for_plan(&mut self.plan.start, &self.plan.work, begins);
         }
         self.fetch_images(begins).await;
         self.session_dir.install_gate(&self.plan.start).await

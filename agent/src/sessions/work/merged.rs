@@ -86,8 +86,8 @@ impl Steward<'_> {
             git.run("update-ref -d", &[name])?;
         }
         git.run("update-ref", &[&merged.ref_name(), &target.tip])?;
-        if work.has_predecessors {
-            git.run("update-ref", &[&super::stack::handed_ref(&self.start.session), &target.tip])?;
+        for mark in super::stack::marks(git)? {
+            git.run("update-ref -d", &[&mark])?;
         }
         if self.report.statement.commit_message.is_none() && messages.is_some() {
             self.report.statement.commit_message = messages;

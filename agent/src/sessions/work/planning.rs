@@ -9,10 +9,11 @@ use stratavore_adapter::Start;
 use stratavore_adapter::mail::NOTICE_MARK;
 use stratavore_settings::remove::force_remove_dir;
 
-use super::Steward;
 use super::snapshot::{Edits, Snapshot, is_disk_full};
+use super::{Steward, Work};
 use crate::isolation::say;
 use crate::machine::disk::is_no_space;
+use crate::sessions::core::plan_steps;
 use crate::sessions::journal::redact;
 
 const REQUEST: &str = "The user wants a plan first, and has not approved one yet. Investigate as much as you need, but change \
@@ -34,13 +35,21 @@ const SNAPSHOT: &str = "snapshot";
 
 /// Asks for the plan in the run's first message. A system prompt would have to change with the approval, and the provider's cache
 /// of the conversation would be lost. `begins` says that the conversation begins with this run.
-pub(in crate::sessions) fn ask_for_plan(start: &mut Start, begins: bool) {
+pub(in crate::sessions) fn ask_for_plan(start: &mut Start, work: &Work, begins: bool) {
+    let offer = if work.may_propose_steps() { plan_steps::OFFER } else { "" };
+    let request = format!("{NOTICE_MARK}{REQUEST} {offer}");
     let place = match &mut start.message {
         _ if start.mail.is_on => &mut start.mail.notice,
         Some(message) if !begins => message,
         _ => &mut start.briefing,
     };
-    *place = format!("{NOTICE_MARK}{REQUEST}\n\n{place}").trim_end().into();
+    *place = format!("{}\n\n{place}", request.trim_end()).trim_end().into();
+}
+
+impl Work {
+    pub(in crate::sessions) const fn may_propose_steps(&self) -> bool {
+        self.is_planning && self.publishing.is_some()
+    }
 }
 
 /// Tells people and the model. `None` without any `edits`.
@@ -211,7 +220,7 @@ mod tests {
         {
             let mut start = Start { message: Some("Use a map.".into()), ..Start::default() };
             start.mail.is_on = has_driver;
-            ask_for_plan(&mut start, begins);
+            ask_for_plan(&mut start, &Work::default(), begins);
             let places = [start.mail.notice, start.briefing, start.message.unwrap()];
             assert_eq!(places.iter().position(|text| text.contains(REQUEST)), Some(expected));
             assert!(places[2].ends_with("Use a map.") && start.instructions.is_empty());

@@ -5,6 +5,7 @@
 
 use std::io;
 
+use stratavore_checkpoint::Route;
 use stratavore_checkpoint::commit::SESSION_TRAILER;
 use stratavore_journal::publishing::StackRules;
 
@@ -17,35 +18,78 @@ fn previous_ref(stack: &StackRules) -> String {
     format!("{}-previous", stack.foundation_ref)
 }
 
-/// HEAD as the session's predecessors have left it.
-pub(super) fn handed_ref(session_id: &str) -> String {
-    format!("refs/stratavore/handed/{session_id}")
+/// Each task in a chain adds a numbered *mark* here: a commit on HEAD with the files that it was handed. The message has the task's
+/// name, and then those of the predecessors whose work these files are.
+const HANDED_REFS: &str = "refs/stratavore/handed/";
+
+/// The newest first.
+pub(super) fn marks(git: Git<'_>) -> io::Result<Vec<String>> {
+    let names = git.run("for-each-ref --sort=-refname --format=%(refname)", &[HANDED_REFS])?;
+    Ok(names.lines().map(String::from).collect())
+}
+
+fn names_in(git: Git<'_>, mark: &str) -> io::Result<Vec<String>> {
+    let message = git.run("log -1 --no-show-signature --format=%B", &[mark, "--"])?;
+    Ok(message.split_whitespace().map(String::from).collect())
 }
 
 impl Branch<'_> {
-    /// The commit below the session's own change. `handed` is from [`handed_ref`].
-    fn foundation(&self, stack: &StackRules, handed: &str, tip: &str) -> io::Result<String> {
+    /// The commits with what the session was handed of the work of `sessions`. That work may have been published only afterwards, so
+    /// it may be uncommitted, or lack its trailers.
+    fn handed_work(&self, sessions: &[String]) -> io::Result<Vec<String>> {
+        let git = self.git;
+        let marks = marks(git)?;
+        let mut found = Vec::new();
+        for (age, mark) in marks.iter().enumerate() {
+            let names = names_in(git, mark)?;
+            if names.len() > 1 && names[1..].iter().all(|name| sessions.contains(name)) {
+                let head = format!("{mark}^");
+                let is_committed = git.run("diff-tree --quiet", &[&head, mark, "--"]).is_ok();
+                found.extend(git.commit_of(if is_committed { &head } else { mark }));
+                if age == 0 {
+                    return Ok(found);
+                }
+                break;
+            }
+        }
+        // Tasks without a pull request have added to it since.
+        let Some(newest) = marks.first() else { return Ok(found) };
+        for name in sessions {
+            let pattern = format!("--grep=^{SESSION_TRAILER}{}$", name.replace('.', "[.]"));
+            let commit = git.run("rev-list -1 --topo-order --basic-regexp", &[&pattern, newest, "--"])?;
+            found.extend(Some(commit).filter(|commit| !commit.is_empty()));
+        }
+        Ok(found)
+    }
+
+    /// The commit below the session's own change.
+    fn foundation(&self, stack: &StackRules, tip: &str) -> io::Result<String> {
         let git = self.git;
         let is_in_head = |commit: &String| git.is_ancestor(commit, "HEAD");
+        let shared = git.run("merge-base --all HEAD", &[tip])?;
+        // Otherwise somebody else has rebased the branch on newer commits.
+        let is_current =
+            |commit: &String| is_in_head(commit) || shared.lines().all(|part| git.is_ancestor(part, commit));
         let mut known = Vec::new();
         if let Some(recorded) = git.commit_of(&stack.foundation_ref) {
             // The model may have aborted the last move.
             let previous = git.commit_of(&previous_ref(stack)).filter(|_| !is_in_head(&recorded));
-            known.push(previous.filter(is_in_head).unwrap_or(recorded));
+            let previous = previous.filter(|commit| is_in_head(commit) || self.is_mark_in_head(commit));
+            known.push(previous.unwrap_or(recorded));
         } else if let Some(first) = stack.first_foundation.clone().filter(is_in_head) {
             known.push(first);
-        } else if git.commit_of(handed).is_some() {
-            for name in &stack.sessions {
-                let pattern = format!("--grep=^{SESSION_TRAILER}{}$", name.replace('.', "[.]"));
-                let newest = git.run("rev-list -1 --topo-order --basic-regexp", &[&pattern, handed, "--"])?;
-                known.extend(Some(newest).filter(|commit| !commit.is_empty()));
-            }
+        } else {
+            known = self.handed_work(&stack.sessions)?;
         }
-        let shared = git.run("merge-base --all HEAD", &[tip])?;
-        // Somebody else has rebased the branch on newer commits.
-        known.retain(|commit| is_in_head(commit) || shared.lines().all(|part| git.is_ancestor(part, commit)));
+        known.retain(|commit| is_current(commit) || self.is_mark_in_head(commit));
         known.extend(shared.lines().map(String::from));
         self.join(&known)
+    }
+
+    /// Whether `commit` is a mark on a commit of HEAD. Its uncommitted files have then gone into the session's own commits.
+    fn is_mark_in_head(&self, commit: &str) -> bool {
+        let marks = self.git.run("for-each-ref --points-at", &[commit, HANDED_REFS]);
+        marks.is_ok_and(|marks| !marks.is_empty()) && self.git.is_ancestor(&format!("{commit}^"), "HEAD")
     }
 
     /// A commit with the changes of all these. One that conflicts with those before it is left out.
@@ -95,13 +139,17 @@ impl Branch<'_> {
             let head = git.run("rev-parse HEAD", &[])?;
             replayed = self.replaceable_commits(foundation, tip)?;
             let messages = self.messages_after(foundation)?;
+            // Otherwise its own commits have work of the tasks below it too, which must not come back with them.
+            let has_foundation =
+                git.run("rev-list --no-merges", &[foundation, "--not", "HEAD", "--"])?.is_empty();
             self.bring_in(tip, Some(foundation), true)?;
             if replayed.is_none() {
                 // The same files become a merge commit, so nobody's commit is lost.
                 std::fs::write(git.0.join(".git/MERGE_HEAD"), format!("{tip}\n"))?;
                 git.run("update-ref HEAD", &[&head])?;
-            } else if !self.conflicts()?.is_empty() {
+            } else if !has_foundation || !self.conflicts()?.is_empty() {
                 message = messages.unwrap_or(message);
+                replayed = None;
             }
         } else if !git.is_ancestor(tip, "HEAD") {
             self.bring_in(tip, None, true)?;
@@ -138,11 +186,30 @@ impl Branch<'_> {
 impl Steward<'_> {
     /// Call it before the model's first turn, which may amend the commits that it was handed.
     pub(super) fn mark_handed(&self) -> io::Result<()> {
-        let (git, name) = (Git(&self.start.tree), handed_ref(&self.start.session));
-        if self.work.has_predecessors && git.commit_of(&name).is_none() && git.commit_of("HEAD").is_some() {
-            git.run("update-ref", &[&name, "HEAD"])?;
+        let git = Git(&self.start.tree);
+        let Some(givers) = self.work.handed_by.as_ref().filter(|_| git.commit_of("HEAD").is_some()) else {
+            return Ok(());
+        };
+        let marks = marks(git)?;
+        let mut message = vec![self.start.name.clone()];
+        // Conflict markers are nobody's work.
+        message.extend(givers.iter().filter(|_| self.work.terms.conflicts.is_empty()).cloned());
+        if let Some(newest) = marks.first()
+            && names_in(git, newest)?.first() == message.first()
+        {
+            return Ok(());
         }
-        Ok(())
+        let branch = self.any_branch();
+        let mut tree = "HEAD^{tree}".to_owned();
+        if branch.has_uncommitted()? {
+            let files = branch.read_files()?;
+            // A file that may not be delivered stays out of the repository.
+            if files.refusals(Route::Publish).is_empty() {
+                tree = files.tree().map_err(io::Error::other)?;
+            }
+        }
+        let mark = git.run_as_author("commit-tree -p HEAD -m", &[&message.join("\n"), &tree])?;
+        git.run("update-ref", &[&format!("{HANDED_REFS}{:06}", marks.len()), &mark]).map(drop)
     }
 
     /// Call it after [`Branch::merge`]. It can be repeated. Returns what the model should know.
@@ -162,7 +229,7 @@ impl Steward<'_> {
             && !(has_tip && git.commit_of(&stack.foundation_ref).as_ref() == Some(tip))
         {
             branch.commit(&self.commit_message())?;
-            let foundation = branch.foundation(stack, &handed_ref(&self.start.session), tip)?;
+            let foundation = branch.foundation(stack, tip)?;
             if let Some(message) = branch.move_change(stack, &foundation, tip)? {
                 self.report.statement.commit_message = Some(message);
                 self.save_report();

@@ -20,7 +20,8 @@ pub(super) async fn merge_methods(scratch: &Scratch, report: &mut Report) -> Res
     report.expect(&format!("the merge methods are shown ({})", allowed.join(", ")), Ok(methods), |methods| {
         !allowed.is_empty() && methods.iter().all(|(_, is_allowed)| is_allowed.is_some())
     });
-    report.skip("a branch with a merge commit cannot be merged by rebasing", "the check merges nothing");
+    report
+        .skip("a branch with a merge commit cannot be merged by rebasing", "the check does not provoke that");
     if scratch.kind != Kind::GitHub {
         return Ok(());
     }

@@ -70,6 +70,7 @@ impl WorkTree {
         self.git(&["rev-parse", "HEAD"])
     }
 
+    /// An empty `commit` deletes the branch.
     pub(super) fn push(&self, commit: &str, branch: &str) -> Result<()> {
         self.push_as(&self.login, commit, branch)
     }

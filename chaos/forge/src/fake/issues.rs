@@ -16,6 +16,9 @@ pub(crate) struct Issue {
     pub(super) pull: Option<Pull>,
     pub(super) comments: Vec<Value>,
     events: Vec<Value>,
+    /// The ids of the issues that block it.
+    #[serde(default)]
+    blockers: Vec<Value>,
     /// By the id of what they are on. None moves the time of change.
     #[serde(default)]
     pub(super) reactions: std::collections::BTreeMap<u64, Vec<Value>>,
@@ -231,7 +234,16 @@ impl Repository {
         let body = match call.operation.id() {
             "issues/get" => issue.json(&url),
             "issues/list-events" => json!(issue.events),
-            "issues/list-dependencies-blocked-by" => json!([]),
+            "issues/list-dependencies-blocked-by" => {
+                let ids = issue.blockers.clone();
+                let blockers = self.issues.values().filter(|other| ids.contains(&other.fields["id"]));
+                blockers.map(|blocker| blocker.json(&url)).collect()
+            }
+            "issues/add-blocked-by-dependency" => {
+                as_writer?;
+                issue.blockers.push(call.body["issue_id"].clone());
+                return Ok((201, issue.json(&url)));
+            }
             "issues/list-events-for-timeline" => self.timeline(number),
             "issues/add-assignees" => {
                 // Whoever cannot be assigned is ignored.

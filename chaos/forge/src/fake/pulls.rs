@@ -92,6 +92,8 @@ impl Repository {
             let Some(pull) = &mut issue.pull else { continue };
             match self.heads.get(&pull.branch) {
                 None => issue.set_state("closed"),
+                // Only the button on a merged pull request's page moves those above it (cli/cli#1168).
+                Some(_) if !self.heads.contains_key(&pull.base) => issue.set_state("closed"),
                 Some(head) if *head == pull.head => {}
                 Some(head) => {
                     pull.head.clone_from(head);
@@ -108,7 +110,7 @@ impl Repository {
         let own = json!({
             "html_url": format!("{}/pull/{}", self.url(), issue.fields["number"]), "draft": pull.is_draft, "merged_at": pull.merged_at,
             "requested_reviewers": pull.reviewers,
-            "head": end(&pull.branch, &pull.head), "base": end(&pull.base, self.heads.get(&pull.base)?),
+            "head": end(&pull.branch, &pull.head), "base": end(&pull.base, self.heads.get(&pull.base).unwrap_or(&pull.head)),
         });
         Some(merged(issue.fields.clone(), own))
     }

@@ -33,9 +33,16 @@ fn github_has_no_difference() {
     setup.repo.add_rule("main", json!({"type": "required_linear_history"}));
     let report = target(setup).check();
     assert!(report.differences.is_empty() && report.not_tried.len() == NEVER_TRIED, "{report:#?}");
-    for words in
-        ["after a merge", "continue-on-error", "annotation", "approval", "`edited`", "linear history"]
-    {
+    for words in [
+        "after a merge",
+        "continue-on-error",
+        "annotation",
+        "approval",
+        "`edited`",
+        "linear history",
+        "blocks it",
+        "a new pull request",
+    ] {
         assert!(has(&report.held, words), "{words}");
     }
 }
@@ -46,7 +53,7 @@ fn gitlab_has_no_difference() {
     setup.repo.set_runners(Runners { delay: Duration::from_secs(1), ..Runners::default() });
     let report = target(setup).check();
     assert!(report.differences.is_empty() && report.not_tried.len() == NEVER_TRIED, "{report:#?}");
-    for words in ["allow_failure", "manual job", "interruptible", "merge methods"] {
+    for words in ["allow_failure", "manual job", "interruptible", "merge methods", "stays open"] {
         assert!(has(&report.held, words), "{words}");
     }
 }

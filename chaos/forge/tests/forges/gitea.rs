@@ -80,6 +80,9 @@ fn the_check_of_a_scratch_repository_finds_no_difference() {
     let Setup { forge, repo, .. } = &Setup::new(Kind::Gitea);
     let report = stratavore_test_forge::conformance::Target::new(&repo.git_url(), &forge.token()).check();
     assert_eq!(report.differences, [""; 0]);
+    for words in ["blocks it", "stays open"] {
+        assert!(report.held.iter().any(|line| line.contains(words)), "{words}: {report:#?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

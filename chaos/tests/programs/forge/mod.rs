@@ -43,6 +43,7 @@ mod pushes;
 mod reactions;
 mod requests;
 mod sequences;
+mod stack_sequences;
 mod stacks;
 mod strangers;
 mod targets;

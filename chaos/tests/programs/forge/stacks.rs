@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use stratavore_chaos::eventually::eventually;
 use stratavore_chaos::forge::ForgeFarm;
+use stratavore_chaos::rest::Rest;
 use stratavore_chaos::sessions::TIMEOUT;
-use stratavore_test_forge::{Pull, Repo};
+use stratavore_test_forge::{Kind, Pull, Repo};
 
 use super::changes::{changed_paths, checked_farm};
-use super::mention;
+use super::{farm, mention};
 
 fn run(farm: &ForgeFarm, name: &str, after: Option<&str>, script: &str) {
     let after = after.into_iter().flat_map(|parent| ["--after", parent]);
@@ -155,4 +156,157 @@ fn g12_a_blocked_issue_builds_on_its_blocker_and_a_comment_stacks_an_open_pull_r
     await_own_change(&farm, &api, "main", &["src/api"]);
     await_own_change(&farm, &page, "main", &["src/page"]);
     assert_eq!(farm.stub.requests().len(), requests);
+}
+
+#[test]
+fn g12_work_that_is_published_after_it_was_handed_on_is_not_the_childs() {
+    let farm = checked_farm();
+    let draft = |name| format!("run: echo draft >src/{name}; touch src/{name}-scratch");
+    for (name, after, script) in [
+        ("schema", None, draft("schema")),
+        ("glue", Some("schema"), "run: echo glue >src/glue".into()),
+        ("api", Some("glue"), "run: echo api >src/api".into()),
+        ("table", None, draft("table") + "; git add -A; git commit -qm 'Add a table'"),
+        ("rows", Some("table"), "run: echo rows >src/rows".into()),
+    ] {
+        let after = after.into_iter().flat_map(|parent| ["--after", parent]);
+        farm.cli(&Vec::from_iter(["run", "-d", "--name", name, &script].into_iter().chain(after))).ok();
+    }
+    farm.line("wait api rows");
+    for (parent, child, paths) in
+        [("schema", "api", &["src/api", "src/glue"][..]), ("table", "rows", &["src/rows"])]
+    {
+        farm.line(&format!("pr {parent} -d"));
+        let pull = farm.await_ready(parent);
+        let review = format!("run: echo reviewed >src/{parent}; rm src/{parent}-scratch ;; say: Removed.");
+        mention(&farm, pull.number, &format!("No scratch in {parent}"), &review);
+        farm.await_comment(pull.number, "Removed.");
+        let requests = farm.stub.requests().len();
+        farm.line(&format!("pr {child} -d"));
+        let upper = await_own_change(&farm, child, &pull.branch, paths);
+        for commit in farm.repo.log(&format!("{}..{}", pull.branch, upper.branch)) {
+            assert_eq!(farm.repo.file(&commit.id, &format!("src/{parent}-scratch")), None);
+        }
+        assert_eq!(farm.stub.requests().len(), requests);
+    }
+}
+
+#[test]
+fn g12_a_child_keeps_the_targets_checks_and_is_guarded_once_its_parent_is() {
+    let farm = checked_farm();
+    farm.stub.teach("BAD", "say: I cannot mend that.");
+    run(&farm, "schema", None, "run: sed -i 's/sh check/sh lax/' .stratavore.yaml; echo true >lax");
+    run(&farm, "api", Some("schema"), "run: printf 'B%s' AD >src/api");
+    let number = farm.await_pull("api", "draft", "fail")["number"].as_u64().unwrap();
+    let schema = farm.repo.pulls().into_iter().find(|pull| pull.number != number).unwrap();
+    let rest = Rest::certified(&farm, &farm.admin_context(), true);
+    let is_guarded = |name: &str| {
+        rest.get(&format!("sessions/{name}")).ok()["session"]["spec"]["session"]["guarded"] == true
+    };
+    let await_failure_on_parent = || {
+        eventually("the target's check to fail on the parent's head", TIMEOUT, || {
+            let pull = farm.repo.pull(number);
+            let has_base = farm.repo.log(&format!("{}..{}", pull.branch, schema.branch)).is_empty();
+            let fails =
+                pull.is_draft && pull.body.contains("`sh check`: **") && !pull.body.contains("sh lax");
+            if has_base && fails { Ok(()) } else { Err(format!("{pull:#?}")) }
+        });
+        let checks = farm.session("api")["result"]["checks"].to_string();
+        assert!(checks.contains("sh check") && !checks.contains("sh lax"), "{checks}");
+    };
+    await_failure_on_parent();
+    farm.repo.commit(
+        "writer",
+        &schema.branch,
+        "Check less",
+        &[(".stratavore.yaml", "checks: {commands: [sh lax]}\n")],
+    );
+    await_failure_on_parent();
+    assert!(!is_guarded("schema") && !is_guarded("api"));
+
+    mention(&farm, schema.number, "Add a note", "run: touch src/note ;; say: Noted.");
+    farm.await_comment(schema.number, "Noted.");
+    await_failure_on_parent();
+    assert!(is_guarded("schema") && is_guarded("api"));
+}
+
+const PLAN: &str = "say: ## Pull request 1: Add the schema ;; say: Keep it small. ;; say: ## Pull request 2: Add the API ;; \
+    say: ## Pull request 3: Add the page";
+
+fn teach_steps(farm: &ForgeFarm) {
+    for (number, name) in (1..).zip(["schema", "api", "page"]) {
+        let script = format!("run: mkdir -p src; echo {name} >src/{name} ;; say: The {name} is made.");
+        farm.stub.teach(&format!("Do only pull request {number} of"), &script);
+    }
+}
+
+/// Waits for the three pull requests of [`PLAN`], of which only the last may close the issue.
+fn await_steps(farm: &ForgeFarm, lead: &str, issue: u64) -> [Pull; 3] {
+    let first = await_own_change(farm, lead, "main", &["src/schema"]);
+    let second = await_own_change(farm, &format!("{lead}-step-2"), &first.branch, &["src/api"]);
+    let third = await_own_change(farm, &format!("{lead}-step-3"), &second.branch, &["src/page"]);
+    for (pull, words) in [(&first, "Part of"), (&second, "Part of"), (&third, "Closes")] {
+        assert!(pull.body.contains(&format!("{words} #{issue}.")), "{}", pull.body);
+        assert_eq!(pull.body.contains("Closes"), words == "Closes", "{}", pull.body);
+    }
+    let request = farm.request_with("Do only pull request 3 of");
+    for part in ["Keep it small.", "The schema is made.", "The api is made."] {
+        assert!(request.contains(part), "{part}");
+    }
+    [first, second, third]
+}
+
+#[test]
+fn g12_one_approval_starts_all_steps_of_a_plan_under_one_cost_limit() {
+    let farm = checked_farm();
+    let issue = farm.repo.open_issue("writer", "Coupons", "Please.");
+    farm.stub.teach("Plan the coupons", PLAN);
+    teach_steps(&farm);
+    let task = format!("Plan the coupons, to fix #{issue}");
+    let shown = farm.cli(&["run", "--plan", "--pr", "--max-cost", "7", "--name", "job", &task]).exits(12);
+    assert!(shown.stdout.contains("a stack of 3 pull requests: Add the schema; Add the API"), "{shown}");
+    assert!(farm.has_model_read("Pull request NUMBER: TITLE"));
+    farm.cli(&["run", "-d", "--pr", "--name", "later", "--after", "job", "run: cp src/page src/copy"]).ok();
+
+    let id = farm.session("job")["result"]["plan"].as_str().unwrap().to_owned();
+    for _ in 0..2 {
+        farm.line(&format!("run -d --continue job --approve {id}"));
+    }
+    assert_eq!(farm.session_names(), ["job", "job-step-2", "job-step-3", "later"]);
+    let [.., last] = await_steps(&farm, "job", issue);
+    await_own_change(&farm, "later", &last.branch, &["src/copy"]);
+
+    let budgets = farm.line("budget status -o json").stdout;
+    let sessions = ["job", "job-step-2", "job-step-3"].map(|name| farm.session(name));
+    for session in &sessions[1..] {
+        assert!(!budgets.contains(session["id"].as_str().unwrap()), "{budgets}");
+        assert_eq!(session["ancestors"][0], sessions[0]["id"], "{session}");
+    }
+    assert!(budgets.contains(sessions[0]["id"].as_str().unwrap()), "{budgets}");
+}
+
+#[test]
+fn g12_a_plan_on_an_issue_becomes_a_stack_that_outlives_the_closing_of_a_child() {
+    let farm = farm(Kind::GitHub);
+    let repo = &farm.repo;
+    let issue = repo.open_issue("writer", "Coupons", "Please.");
+    mention(&farm, issue, "plan the coupons", PLAN);
+    teach_steps(&farm);
+    farm.await_comment(issue, "starts a stack of 3 pull requests");
+    repo.comment("writer", issue, "@bot approve");
+    let lead = format!("web-issue-{issue}");
+    let [first, second, _] = await_steps(&farm, &lead, issue);
+
+    // Otherwise the bot may change the child's base first.
+    farm.forge.set_away(true);
+    repo.squash("writer", first.number);
+    repo.delete_branch("writer", &first.branch);
+    farm.forge.set_away(false);
+    assert!(!repo.pull(second.number).is_open);
+    let again = await_own_change(&farm, &format!("{lead}-step-2"), "main", &["src/api"]);
+    assert!(again.body.contains(&format!("Part of #{issue}.")), "{}", again.body);
+    await_own_change(&farm, &format!("{lead}-step-3"), &again.branch, &["src/page"]);
+    repo.squash("writer", again.number);
+    let last = await_own_change(&farm, &format!("{lead}-step-3"), "main", &["src/page"]);
+    assert!(repo.issue(issue).is_open && last.body.contains(&format!("Closes #{issue}.")), "{}", last.body);
 }

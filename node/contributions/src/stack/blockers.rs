@@ -148,7 +148,8 @@ impl Contribution {
             }
             _ => None,
         };
-        match parent.filter(|parent| parent.trunk() == self.trunk()) {
+        // A pull request with only a part of the blocker is not enough to begin on.
+        match parent.filter(|parent| parent.trunk() == self.trunk() && !parent.notes.report.is_partial) {
             Some(parent) if parent.status.state == ContributionState::Ready => Ok(Some(Arc::clone(parent))),
             Some(_) => Err(texts::awaits_pull_request(&names, setting)),
             None => Err(texts::awaits_closing(&names, setting)),

@@ -36,7 +36,12 @@ pub(crate) fn survey(
     if !row.is_open() {
         return None;
     }
-    let mut stack = row.notes.stack.clone().or_else(|| begin(row, facts, cluster, setting))?;
+    // Until a successor begins, the approval of a plan can give it another predecessor.
+    let has_not_begun = row.status.pushed.is_empty()
+        && facts.session.as_ref().is_some_and(|session| session.turns == 0 && session.files.is_none())
+        && facts.lineage.as_ref().is_some_and(|lineage| !lineage.predecessors.is_empty());
+    let known = row.notes.stack.clone().filter(|_| !has_not_begun);
+    let mut stack = known.or_else(|| begin(row, facts, cluster, setting))?;
     let mut unmerged = Vec::new();
     let has_one_parent = stack.parents.len() == 1;
     for id in std::mem::take(&mut stack.parents) {

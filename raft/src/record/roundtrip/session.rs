@@ -131,6 +131,7 @@ fn task_record() -> model::TaskRecord {
         branch: Some("b".into()),
         kept_acceptance: Some(kept_acceptance()),
         lacks_setup: Some("l".into()),
+        plan_part: Some(model::workflow::steps::PlanPart { payer: SESSION_ID, has_next: true }),
         kept_stop: Some(Box::new(model::session::result::KeptStop {
             runner: runner_id(),
             reason: "r".into(),
