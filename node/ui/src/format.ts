@@ -24,7 +24,7 @@ export const capital = (text: string) =>
 export const sentence = (text: string) => capital(text) + (/[.?!…]$/.test(text) ? "" : ".");
 
 export function dollars(micro: number): string {
-  const digits = micro > 0 && micro < 10_000 ? 4 : 2;
+  const digits = micro > 0 && micro < 10_000 ? (micro < 100 ? 6 : 4) : 2;
   return `$${(micro / 1e6).toLocaleString("en", { minimumFractionDigits: digits, maximumFractionDigits: digits })}`;
 }
 

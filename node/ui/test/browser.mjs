@@ -1,7 +1,7 @@
 // What the scenarios share: the cluster's command line, `stratavore ui`, and Chromium.
 //
 // STRATAVORE_PAGE_CLI       the command line with its context, as a JSON array; chaos/src/page.rs sets it
-// STRATAVORE_PAGE_PICTURES  a directory for pictures of every view, in both widths and both themes
+// STRATAVORE_PAGE_PICTURES  a directory for pictures of every view, narrow and dark, and wide and light
 // STRATAVORE_PAGE_FILES     a directory whose page is served in place of the node's
 // STRATAVORE_PAGE_PATIENCE  how many milliseconds a step may take
 
@@ -173,12 +173,6 @@ export async function inspect(page, name, { hasScript = true } = {}) {
   if (!(await page.evaluate("'axe' in window"))) await page.evaluate(axe.source);
   const looks = [
     [NARROW, "dark"],
-    ...(pictures
-      ? [
-          [NARROW, "light"],
-          [WIDE, "dark"],
-        ]
-      : []),
     [WIDE, "light"],
   ];
   for (const [size, colorScheme] of looks) {

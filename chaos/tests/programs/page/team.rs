@@ -1,4 +1,4 @@
-//! A team that works in the browser alone. The steps are in `node/ui/test/team.mjs` and `operating.mjs`.
+//! A team that works in the browser alone. The steps are in `node/ui/test`.
 
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::Plan;
@@ -48,9 +48,32 @@ fn a_private_repository_gets_a_reviewed_stack_and_a_follow_up_after_its_squash()
 
 #[test]
 fn an_admin_ends_each_wait_where_it_is_shown_and_a_viewer_reads_no_prompt() {
-    let farm = SessionFarm::start(Plan::default(), 2);
+    let farm = SessionFarm::start(Plan::default(), 1);
     farm.project("web");
     let viewer = crate::roles::person(&farm, "guest", "--as viewer");
-    let pid = farm.agent_pid(1).to_string();
-    drive(&farm, &farm.endpoints(), "operating", &[&viewer.to_string_lossy(), "host-1", &pid]);
+    drive(&farm, &farm.endpoints(), "operating", &[&viewer.to_string_lossy()]);
+}
+
+#[test]
+fn an_interruption_a_drain_a_lost_host_and_a_rate_limit_are_explained() {
+    let farm = SessionFarm::start(Plan::default(), 2);
+    farm.project("web");
+    drive(&farm, &farm.endpoints(), "interruptions", &["host-1", &farm.agent_pid(1).to_string()]);
+}
+
+#[test]
+fn a_retry_keeps_all_that_a_task_from_the_command_line_was_given() {
+    let files = [("README", "first\n")];
+    let farm = ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::github(), &files);
+    farm.laptop("git init -q; git commit -q --allow-empty -m first; echo mine >local");
+    let colleague = crate::roles::person(&farm, "colleague", "--as developer");
+    drive(&farm, &farm.endpoints(), "retry", &[&colleague.to_string_lossy()]);
+}
+
+#[test]
+fn a_project_is_set_up_from_its_page() {
+    stratavore_needs::require_programs(&["bwrap", "make"]);
+    let files = [("Makefile", "test:\n\ttest -e README\n"), ("README", "first\n")];
+    let farm = ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::github(), &files);
+    drive(&farm, &farm.endpoints(), "setup", &[]);
 }

@@ -4,8 +4,8 @@ import { Badge, Loaded, Prose } from "./small";
 
 const HOSTS_MAX = 20;
 
-/** Why a runner waits, or is where it is. */
-export function Explanation({ runner }: { runner: string }) {
+/** Why a runner waits, or is where it is. `hasRemedy` says that buttons replace the advice, which names commands. */
+export function Explanation({ runner, hasRemedy }: { runner: string; hasRemedy?: boolean }) {
   const query = useQuery("ExplainRunner", { runner }, { topics: ["host", "quota", "budget"], every: 5000 });
   return (
     <Loaded query={query}>
@@ -15,7 +15,7 @@ export function Explanation({ runner }: { runner: string }) {
             <Prose text={sentence(summary.replace(/^[a-z]+_[a-z_]+: /, ""))} />
           </p>
           {queue_position > 0 && <p class="quiet">Number {number(queue_position)} in the queue.</p>}
-          {advice && (
+          {advice && !hasRemedy && (
             <p class="note">
               <Prose text={sentence(advice)} />
             </p>

@@ -69,7 +69,10 @@ function BudgetCard({ budget }: { budget: Budget }) {
     <section class="card padded budget">
       <header>
         <h2>{scopeName(budget.scope)}</h2>
-        <Badge tone={exhausted ? "failed" : "resting"}>{exhausted ? "used up" : budget.period}</Badge>
+        <Badge tone={exhausted ? "failed" : "resting"}>
+          {budget.period}
+          {exhausted && ", used up"}
+        </Badge>
       </header>
       <p>
         <strong>{show(spent)}</strong>{" "}

@@ -94,7 +94,7 @@ export function Queue() {
             <h2>
               Why <a href={`#/sessions/${chosen.id}`}>{chosen.name}</a> waits
             </h2>
-            <Explanation runner={chosen.runner} />
+            <Explanation runner={chosen.runner} hasRemedy={Boolean(chosen.held_by)} />
             <Remedy key={chosen.id} row={chosen} />
           </section>
         </div>

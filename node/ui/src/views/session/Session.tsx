@@ -175,7 +175,7 @@ function Known({ row }: { row: Item }) {
       {(tab === "terminal" || (tab === "conversation" && row.turns === 0)) && isQueued && (
         <section class="card padded pane" tabIndex={0}>
           <h2>It waits to start</h2>
-          <Explanation runner={row.runner} />
+          <Explanation runner={row.runner} hasRemedy={Boolean(row.held_by)} />
         </section>
       )}
       {tab === "terminal" && !isQueued && <Terminal runner={row.runner} live={row.live} />}

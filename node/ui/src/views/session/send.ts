@@ -8,6 +8,7 @@ import { asking } from "../../state/questions";
 import { inOwnMode } from "./change";
 
 const ECHO_LOOKS_MAX = 100;
+const NOTES_MS = 8000;
 
 /** Whether the program shows its own screen, and not lines of text. */
 export const hasScreen = ({ spec, summary }: Session): boolean =>
@@ -36,7 +37,10 @@ export async function send(row: Item, session: Session, text: string, request: s
       { task: session.id, message: text, ...(row.live ? {} : inOwnMode(session)) },
       request,
     );
-    launchNotes.value = { id: session.id, notes };
+    const said = (launchNotes.value = { id: session.id, notes });
+    // They say what the agent is doing at this moment.
+    if (row.live)
+      setTimeout(() => launchNotes.peek() === said && (launchNotes.value = { id: "", notes: [] }), NOTES_MS);
     return;
   }
   const type = (text: string, request?: string) =>
