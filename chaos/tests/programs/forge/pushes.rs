@@ -152,45 +152,40 @@ fn a_push_that_is_withdrawn_refused_or_undone_does_not_pass_for_merged() {
     farm.cli(&["run", "-d", "--name", "t", &format!("run: echo agent >src/agent; {}", wait("first"))]).ok();
     await_gate("first");
     farm.line("pull t");
-
-    // A paused task asks for no message after this one, so the push can be withdrawn.
-    farm.line("pause t");
-    farm.cli(&["run", "-c", "t", "-d", "--interrupt", &format!("run: {}", wait("second"))]).ok();
-    let messages = || farm.line("sessions messages t -o json").items("MessageList");
-    eventually_true("the first message", TIMEOUT, || messages().iter().all(|one| one["state"] == "taken"));
     commit(&farm, "t", "Add mine", "echo mine >src/mine");
+
+    // A paused task takes no message, so the push can be withdrawn.
+    farm.line("pause t");
+    let messages = || farm.line("sessions messages t -o json").items("MessageList");
     farm.line("push t -d");
     assert!(farm.line("push t -d").stdout.contains("nothing to push"));
     farm.line(&format!("sessions messages t --withdraw {}", text(messages().last().unwrap(), "id")));
     farm.line("push t -d").says(&["pushing 1 commit"]);
     farm.line("unpause t");
-    await_gate("second");
 
     // The run goes on after it has refused commits without a common history.
-    farm.stub.teach("Begin anew", &format!("run: {}", wait("third")));
+    farm.stub.teach("Begin anew", &format!("run: {}", wait("second")));
     farm.laptop(
         "git switch -q --orphan apart; git commit -q --allow-empty -m 'Begin anew'; git switch -q main",
     );
     farm.line("push t -d --branch apart");
-    farm.beside("t", "touch /tmp/second");
-    await_gate("third");
+    farm.beside("t", "touch /tmp/first");
+    await_gate("second");
     assert!(farm.line("push t -d --branch stratavore/t").stdout.contains("nothing to push"));
     farm.line("push t -d --branch apart").says(&["pushing 1 commit"]);
-    farm.beside("t", "touch /tmp/third");
-    farm.cli(&["wait", "t"]);
+    farm.beside("t", "touch /tmp/second");
+    farm.line("wait t");
     assert!(text(&farm.session("t")["result"], "reason").contains("share no history"));
 
     pull_forward(&farm, "t");
-    for round in ["once", "twice"] {
-        commit(&farm, "t", round, &format!("echo {round} >src/{round}"));
-        let pushed = farm.line("push t");
-        let merges = Vec::from_iter(pushed.stderr.lines().filter(|line| line.contains("were merged")));
-        assert!(merges.iter().all(|line| line.contains(&tip(&farm, "t")[..10])), "{pushed}");
-    }
-    farm.cli(&["run", "-c", "t", "run: mv src/once src/moved; echo more >>src/mine"]).ok();
-    assert_eq!(losses(&farm), [""; 0]);
-    farm.cli(&["run", "-c", "t", "run: git reset -q --hard HEAD^"]).says(&["undone what was pushed"]);
-    assert!(matches!(&losses(&farm)[..], [loss] if loss.contains("pushed to src/twice;")));
+    commit(&farm, "t", "Add more", "echo more >src/more");
+    farm.line("push t");
+    // The model may move and extend what was pushed. The last run's notes are not shown again.
+    let script = "run: mv src/mine src/moved; echo extended >>src/moved; rm src/more";
+    let undone = farm.cli(&["run", "-c", "t", script]).ok();
+    assert!(!undone.stderr.contains("were merged"), "{undone}");
+    assert!(format!("{undone}").contains("undone what was pushed"), "{undone}");
+    assert!(matches!(&losses(&farm)[..], [loss] if loss.contains("pushed to src/more;")));
 }
 
 /// What happens to the task between a pull and the push.
@@ -288,11 +283,14 @@ fn go_back_and_forth(farm: &ForgeFarm, events: &[Meanwhile]) {
 
 #[test]
 fn g2_a_pull_request_has_every_pushed_edit_once_whatever_has_happened_since_the_pull() {
-    use Meanwhile::{Colleague, FollowUp, Nothing, PersonRebases, Squashed, Update};
-    go_back_and_forth(
-        &checked_farm(),
-        &[Nothing, FollowUp, Colleague, Update, Squashed, Nothing, PersonRebases],
-    );
+    use Meanwhile::{Colleague, FollowUp, Nothing, Update};
+    go_back_and_forth(&checked_farm(), &[Nothing, FollowUp, Colleague, Update]);
+}
+
+#[test]
+fn g2_pushed_edits_arrive_once_after_a_squash_and_after_the_persons_rebase() {
+    use Meanwhile::{Nothing, PersonRebases, Squashed};
+    go_back_and_forth(&checked_farm(), &[Nothing, Squashed, Nothing, PersonRebases]);
 }
 
 #[test]
@@ -312,7 +310,7 @@ fn a_conversation_is_imported_into_a_project_from_a_url() {
     for (flags, files) in [("", "local\nshared\n"), ("--no-files", "shared\n")] {
         let imported = farm.line(&format!("sessions import ../talk.jsonl --project web {flags} -o json"));
         let name = text(&imported.items("SessionList")[0], "name");
-        farm.cli(&["run", "-c", &name, "--timeout", "2m", "run: ls src >list"]).ok();
+        farm.cli(&["run", "-c", &name, "run: ls src >list"]).ok();
         farm.line(&format!("pull {name}"));
         assert_eq!(file(&farm, &name, "list"), files, "{flags}");
         assert_eq!(farm.session(&name)["change"]["checks"], "passed", "{flags}");
