@@ -174,7 +174,7 @@ fn a_file_with_only_quotas_keeps_them_and_gets_a_setup() {
     commit_limit(7);
     let first = run("run: touch new").ok().says(&["a cost limit of $7.00", "proven and stored"]);
     assert!(first.stdout.contains("1 passed") && !first.stdout.contains(".stratavore.yaml"), "{first}");
-    let proofs = farm.disk(0).join("base-results").read_dir().into_iter().flatten().flatten();
+    let proofs = farm.disk(0).join("host-0/base-results").read_dir().into_iter().flatten().flatten();
     let results = proofs.filter(|entry| entry.path().extension().is_none());
     assert_eq!(results.count(), 1, "the task has taken the proof for the trial of its base");
 

@@ -12,6 +12,7 @@ const GATES_MAX: usize = 60;
 pub(crate) const WHOLE_JOB: &str = "all of job ";
 /// Words in the names of gates, beside those of lints.
 const INSPECTIONS: &str = "audit codeql semgrep typos spell* codespell cspell mypy pyright";
+const TEST_WORDS: &str = "test tests pytest unittest jest vitest mocha rspec phpunit";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gate {
@@ -119,6 +120,8 @@ pub(crate) fn is_gate(kind: Kind, effects: &Effects, text: &str, step_name: Opti
                 || effects.needs_clean_tree()
                 || effects.runs("pre-commit|prek run, docker|docker-compose build")
                 || step_name.into_iter().chain([text]).any(names_inspection)
+                // What runs inside a container is not always known.
+                || effects.runs("docker|docker-compose run|exec") && mentions(text, TEST_WORDS)
         }
         _ => false,
     }
@@ -127,4 +130,11 @@ pub(crate) fn is_gate(kind: Kind, effects: &Effects, text: &str, step_name: Opti
 /// For a statement that neither tests nor lints. A changed docstring or signature can still fail it.
 pub(crate) fn builds_documentation(effects: &Effects, text: &str) -> bool {
     mentions(text, "docs") || effects.runs("sphinx*|mkdocs|mdbook|typedoc|jsdoc|vitepress|docusaurus")
+}
+
+/// Whether a statement ends with a fallback that always succeeds.
+pub(crate) fn cannot_fail(text: &str) -> bool {
+    text.rsplit_once("|| ").is_some_and(|(_, last)| {
+        last == "true" || last.starts_with("echo ") && !last.contains([';', '&', '\n'])
+    })
 }

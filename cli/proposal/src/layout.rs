@@ -166,6 +166,11 @@ impl Layout {
         self.lines.drain(at..self.body(at).end);
     }
 
+    pub(crate) fn replace(&mut self, at: usize, lines: &[String]) {
+        let pad = indentation(&self.lines[at]).to_owned();
+        self.lines.splice(at..self.body(at).end, lines.iter().map(|line| indented(&pad, line)));
+    }
+
     /// Adds an item before the one at `index`, or else at the end.
     pub(crate) fn insert_item(&mut self, path: &[&str], index: usize, lines: &[String]) {
         let Some(list) = self.entry(path) else { return };

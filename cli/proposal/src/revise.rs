@@ -44,6 +44,14 @@ impl Proposal {
         (next != *self && !is_useless).then_some(next)
     }
 
+    /// Whether one of these checks cannot be given up.
+    #[must_use]
+    pub fn requires(&self, commands: &[String]) -> bool {
+        let mut checks = self.checks.iter().zip(self.check_commands());
+        !self.extends_checks
+            && checks.any(|(check, command)| check.is_required() && commands.contains(&command))
+    }
+
     /// A job that has failed without one of its services says nothing about the code, so its suites are listed as not run.
     fn without_jobs_that_lack_containers(&self, failed: &[String]) -> Option<Self> {
         let reason = self.missing_containers.as_ref()?;

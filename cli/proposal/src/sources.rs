@@ -15,7 +15,7 @@ use crate::render::{command, excerpt, indent, scalar, section};
 use crate::tree::{ReadFile, Tree};
 use crate::{Proposal, Script, Step, Variables, unique};
 
-const HEADING: &str = "# Written by `stratavore init`. Results warn when CI or a version differs from this.";
+const HEADING: &str = "# Written by Stratavore. Results warn when CI or a version differs from this.";
 /// They do not change what is installed.
 const QUIET_OPTIONS: &str = "-q --quiet --silent --verbose --no-audit --no-fund --no-progress --prefer-offline --no-interaction --no-ansi";
 const INSTALLS_MAX: usize = 50;
@@ -51,6 +51,10 @@ impl fmt::Display for Difference<'_> {
             Self::RemovedGate { job, .. } if job.job.is_none() => format!("{} has changed", job.file),
             Self::RemovedGate { job, command } => {
                 format!("{} no longer runs {}", file_name(&job.file), quoted(command))
+            }
+            // A job that only uses pip gets any Python.
+            Self::Version(SourceVersion { file, name, version }) if name == "python" && version == "3" => {
+                format!("{file} now needs Python")
             }
             Self::Version(SourceVersion { file, name, version }) => {
                 format!("{file} now asks for {name} {version}")
@@ -225,10 +229,10 @@ impl Proposal {
             return Some(text.into());
         }
         let mut layout = Layout::new(text);
-        if let Some(at) = layout.find(&["sources"]) {
-            layout.remove(at);
+        match layout.find(&["sources"]) {
+            Some(at) => layout.replace(at, &record_lines(&record)),
+            None => drop(layout.append(None, &record_lines(&record))),
         }
-        layout.append(None, &record_lines(&record));
         Some(layout.text()).filter(|new| has_record(new))
     }
 }

@@ -94,7 +94,10 @@ impl Proposal {
             let proposed = self.checks.iter().zip(&commands).find(|(_, known)| **known == command);
             let name = match (proposed, &check.name) {
                 (Some((Check { gate: Some(gate), .. }, _)), _) => gate.suite.clone(),
-                (Some((own, _)), _) => (own.is_test() && !has_ci_suites).then(|| name(&command))?,
+                (Some((own, _)), _) => {
+                    let is_suite = own.is_test() && !has_ci_suites;
+                    is_suite.then(|| name(&format!("the tests of {}", own.origin.name)))?
+                }
                 (None, Some(name)) if !is_test(name) => name.clone(),
                 (None, _) => {
                     may_test(&check).then(|| check.name.clone().unwrap_or_else(|| name(&command)))?

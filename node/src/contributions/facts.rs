@@ -7,6 +7,7 @@ use stratavore_contributions::{
     Activity, Answer, Budget, Contribution, Cost, Facts, OpenQuestion, Permission, Question, Session,
 };
 use stratavore_journal::publishing::NOT_COMMITTED;
+use stratavore_model::forge::ContributionRecord;
 use stratavore_model::inbox::concern::Concern;
 use stratavore_model::inbox::{NETWORK, OPTIONS, PLAN, TOOL};
 use stratavore_model::session::change::Warning;
@@ -137,14 +138,18 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
     Facts { session, answer, lineage, ..Facts::default() }
 }
 
+/// Also has the issue of its plan, and that of a pull request which the forge has closed with its base.
 fn threads(state: &State, session: &SessionRecord) -> Threads {
     let mut threads = crate::forges::threads_of(&session.spec);
     let lead = state.session(session.payer()).filter(|lead| lead.id != session.id);
-    let pull = lead.and_then(|lead| {
-        lead.earlier_pulls(state).chain(state.contribution_of(lead)).find(|row| row.status.issue > 0)
-    });
-    if let Some(Ok(lead)) = pull.map(Contribution::of_row) {
-        threads.add_origin_of(&lead);
+    let of_lead =
+        lead.into_iter().flat_map(|lead| lead.earlier_pulls(state).chain(state.contribution_of(lead)));
+    let with_issue =
+        |row: &ContributionRecord| (row.status.issue > 0).then(|| Contribution::of_row(row).ok())?;
+    let orphaned =
+        session.earlier_pulls(state).filter_map(with_issue).filter(|pull| pull.orphaned_target().is_some());
+    for pull in of_lead.filter_map(with_issue).take(1).chain(orphaned) {
+        threads.add_origin_of(&pull);
     }
     threads
 }

@@ -179,7 +179,7 @@ impl Warden<'_> {
                 Ok(about) => {
                     if !about.refused_hosts.is_empty() {
                         log.warn(format!(
-                            "the setup was refused {}, so what it fetches from there is missing",
+                            "the setup was refused {}, so what it fetches from there may be missing",
                             super::some_of(&about.refused_hosts)
                         ));
                     }

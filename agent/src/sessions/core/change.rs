@@ -458,7 +458,7 @@ impl History {
             ));
         } else if !terms.outdated.is_empty() {
             parts.push(format!(
-                "{NAME} is out of date, so the checks may differ from CI: {}; run `stratavore init` on the target branch, and commit the file",
+                "{NAME} is out of date, so the checks may differ from CI: {}; merge the update that a setup task offers, or run `stratavore init` on the target branch",
                 name_first(&terms.outdated)
             ));
         }

@@ -83,7 +83,10 @@ pub(in crate::sessions) fn try_out(settings: &PreviewSettings) -> Result<Vec<Str
             .name
             .as_ref()
             .map_or_else(|| "the application".into(), |name| format!("the server {name}"));
-        format!("{name} answers with the status {}", answer.status)
+        match answer.status {
+            404 => format!("{name} is running, and has no page at `/`"),
+            status => format!("{name} answers with the status {status}"),
+        }
     };
     let failure = match result.and_then(|answers| check_answers(&answers).map(|()| answers)) {
         Ok(answers) => return Ok(answers.iter().map(describe).collect()),

@@ -92,7 +92,7 @@ impl Steward<'_> {
             fs::remove_file(self.start.tree.join(name)).ok();
         }
         self.write_files(&step.files)?;
-        self.state_change();
+        self.state_change(step.description.clone());
         let (mut verdict, _) = verdict::judge(&step.findings, 0, 0);
         if let Some(failure) = step.failure {
             verdict = Verdict { state: CheckStatus::Failed, problem: failure, ..verdict };
@@ -209,14 +209,11 @@ impl Steward<'_> {
     }
 
     /// For `pull` and for a pull request.
-    fn state_change(&mut self) {
+    fn state_change(&mut self, description: String) {
         let is_new = self.work.terms.source.as_ref().is_none_or(|source| source.origin != Origin::Committed);
         let title = if is_new { format!("Add {NAME}") } else { format!("Update {NAME}") };
         let statement = &mut self.report.statement;
-        statement.description = Some(format!(
-            "`{NAME}` tells Stratavore how to set up a fresh checkout, and which checks judge a task. It was derived from the \
-             repository's CI and manifests."
-        ));
+        statement.description = Some(description).filter(|text| !text.is_empty());
         statement.commit_message = Some(title.clone());
         statement.title = Some(title);
         self.save_report();

@@ -102,7 +102,7 @@ fn init_tries_the_preview_and_writes_working_checks_whatever_becomes_of_it() {
     let unseeded = file("'true'", 8000);
     write(&farm, &unseeded);
     init(" --no-repair")
-        .says(&["the preview does not work yet: the server api answers with the status 500", "--repair"]);
+        .says(&["the preview does not work yet: the server api answers `/` with the status 500", "--repair"]);
     assert_eq!(written(), unseeded);
 
     // The first round leaves the preview broken, and the second breaks the checks.
@@ -110,7 +110,7 @@ fn init_tries_the_preview_and_writes_working_checks_whatever_becomes_of_it() {
     farm.stub.teach("Repair .stratavore.yaml", &format!("run: {edit} ;; say: Done."));
     init(" --repair").says(&["the file from before it is used", "the preview does not work yet"]);
     assert_eq!(written(), format!("{unseeded}# first\n"));
-    assert!(farm.request_with("The checks pass, but the preview has failed").contains("GET / HTTP/1.1"));
+    assert!(farm.request_with("The preview has failed").contains("GET / HTTP/1.1"));
 
     let fix = format!(
         "sed -i \"s|'true'|{SEED}|\" .stratavore.yaml && stratavore-agent try --preview -- 'echo se$((1))n'"
@@ -127,5 +127,5 @@ fn init_does_not_take_a_missing_page_for_a_preview() {
     let farm = shop();
     write(&farm, "checks: ls\npreview: {port: 8000, command: python3 -m http.server -d none}\n");
     let ran = farm.cli(&words("init --project web --yes --no-repair")).ok();
-    ran.says(&["the preview does not work yet: the application answers with the status 404"]);
+    ran.says(&["the preview does not work yet: the preview command answers `/` with the status 404"]);
 }

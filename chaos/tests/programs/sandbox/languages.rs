@@ -205,7 +205,7 @@ fn real_versions_of_four_languages_are_installed() {
     farm.cli(&words("projects set web --evidence=false")).ok();
     farm.laptop(APPLICATION);
     let ran = farm.cli(&words("init --project web --yes")).ok();
-    assert_eq!(ran.stderr.matches("passed: ").count(), 4, "{ran}");
+    assert_eq!(ran.stderr.matches("\npassed: ").count(), 4, "{ran}");
     ran.says(&["node.js 18.18.2", "python 3.12.4", "go 1.23", "java 21"]);
 
     // uv looks for an interpreter outside of any virtual environment.

@@ -79,7 +79,7 @@ checks:
     write(&farm, file);
     farm.cli(&words("projects set web --evidence=false")).ok();
     let ran = farm.cli(&words("init --project web --yes")).ok();
-    assert_eq!(ran.stderr.matches("passed: ").count(), 5, "{ran}");
+    assert_eq!(ran.stderr.matches("\npassed: ").count(), 5, "{ran}");
     ran.says(&["using postgresql 16", "conda-forge has no mysql 5.7, so mysql 8.0"]);
 }
 

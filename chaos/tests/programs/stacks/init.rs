@@ -69,7 +69,7 @@ fn services_of_a_workflow() {
 #[test]
 fn a_devcontainer() {
     let Some(farm) = Farm::start(Toolset::Node, "apt", "apt") else { return };
-    assert!(init(&farm).starts_with("workspace:\n  devcontainer: .devcontainer/devcontainer.json\nquotas:"));
+    assert!(init(&farm).starts_with("workspace:\n  devcontainer: .devcontainer/devcontainer.json\nsources:"));
     assert!(farm.downloads() > 0);
     assert_eq!(farm.cli(&words("projects web -o json")).items("ProjectList")[0]["isolation"], "container");
 }

@@ -44,6 +44,9 @@ fn every_other_gate_of_ci_runs_or_is_listed() {
         ("{run: npx eslint .}, {run: make docs}", "make docs"),
         ("{run: mkdocs build --strict}", "mkdocs build --strict"),
         ("{run: mkdocs build}, {run: mkdocs gh-deploy}", ""),
+        ("{run: npx eslint .}, {run: docker run a sh -c pytest}", "docker run a sh -c pytest"),
+        ("{run: npx eslint .}, {run: npx prisma migrate deploy}", "npx prisma migrate deploy"),
+        ("{run: npx eslint .}, {run: node scripts/contract.js || echo Failed}", ""),
         ("{uses: actions/labeler@v5}", ""),
         ("{run: npm run build}, {run: npm publish}", ""),
         ("{run: npx eslint .}, {run: npx codecov}, {run: git fetch}", ""),
@@ -175,7 +178,7 @@ fn a_guess_is_no_suite_beside_those_of_ci() {
     let with_docker =
         job("steps: [{run: npm test}]") + "  e2e: {steps: [{run: docker compose run e2e npm test}]}";
     let cases: [(Files<'_>, usize, &str); 3] = [
-        (&[PACKAGE], 1, "npm test"),
+        (&[PACKAGE], 1, "the tests of package.json"),
         (&[PACKAGE, PROJECT, PYTEST, (WORKFLOW, &ci)], 2, "ci.yml, job test"),
         (&[PACKAGE, browser, (WORKFLOW, &with_docker)], 1, "ci.yml, job test; ci.yml, job e2e"),
     ];

@@ -329,8 +329,7 @@ fn what_ci_only_repeats_is_not_added() {
     let own = [(".nvmrc", "20"), ("web/package.json", r#"{"scripts": {"build": "vite build"}}"#), PACKAGE];
     let before = "on: pull_request\njobs: {test: {steps: [run: npm ci, run: npm test]}}";
     let file = of(&[&own[..], &[(WORKFLOW, before)]].concat()).update("").unwrap().text;
-    let file = file.replacen("- npm test", "- npm test\n    - {dir: web, run: npm run build}", 1);
     let after = CI.replace("npx eslint .", "npm --prefix web run build");
     let files = [&own[..], &[(WORKFLOW, after.as_str())]].concat();
-    assert_updates(&file, &files, &["node: .nvmrc", "!- npm --prefix web run build"]);
+    assert_updates(&file, &files, &["node: .nvmrc", "run: npm run build", "!- npm --prefix web run build"]);
 }

@@ -65,7 +65,9 @@ pub(crate) fn add(
         let named_in = |text: &str| {
             Vec::from_iter(["chromium", "firefox", "webkit"].into_iter().filter(|name| mentions(text, name)))
         };
-        let names = [&effect.words.join(" "), &config, "chromium"]
+        let tests = effects.iter().filter(|effect| matches!(effect.kind, Kind::Test | Kind::BrowserTest));
+        let of_tests = String::from_iter(tests.map(|effect| effect.words.join(" ") + " "));
+        let names = [&effect.words.join(" "), &of_tests, &config, "chromium"]
             .into_iter()
             .map(named_in)
             .find(|names| !names.is_empty())

@@ -220,7 +220,7 @@ impl<'a> Reader<'a> {
         if let Err(reason) = taken {
             let lost = (Gate::of_command(self.plan.job, dir, &text, has_tests), reason.clone());
             // A step that may fail in CI is no gate, whatever else is wrong with it.
-            if is_gate && reason.loses_tests() && !text.ends_with("|| true") {
+            if is_gate && reason.loses_tests() && !gates::cannot_fail(&text) {
                 self.plan.lost_gates.push(lost.clone());
             }
             self.has_lost_output |= matches!(
@@ -285,7 +285,7 @@ impl<'a> Reader<'a> {
         }
         let is_test = matches!(kind, Kind::Test | Kind::BrowserTest);
         if (is_test || matches!(kind, Kind::Lint | Kind::Unknown))
-            && (text.ends_with("|| true") || effects.runs("* --exit-zero") && !is_test)
+            && (gates::cannot_fail(text) || effects.runs("* --exit-zero") && !is_test)
         {
             return Err(Reason::MayFail);
         } else if let Some(reason) = self.obstacle.as_ref().filter(|_| is_test || kind == Kind::Unknown) {
@@ -398,7 +398,9 @@ impl<'a> Reader<'a> {
         let last = plan.actions.iter().rposition(is_check);
         // Nothing shows that an unknown command after the last check is not a check itself.
         let trailing = &plan.actions[last.map_or(0, |last| last + 1)..];
-        let unknown = trailing.iter().filter(|action| action.effects.kind() == Kind::Unknown);
+        // No test needs a migration that comes this late, so it is run to see that it works.
+        let unknown =
+            trailing.iter().filter(|action| matches!(action.effects.kind(), Kind::Unknown | Kind::Migrate));
         plan.lost_gates.extend(unknown.map(|action| (action.gate(plan.job), Reason::NotTranslated)));
         if !has_tests {
             let first_reason = plan.omitted.iter().map(|omission| &omission.reason).min().cloned();

@@ -139,6 +139,8 @@ pub struct Step {
     /// Of the best proof, like the next.
     pub findings: Vec<Finding>,
     pub failure: Option<String>,
+    /// Of the last step's files, for a pull request.
+    pub description: String,
 }
 
 /// For a committed file that needs nothing.
@@ -341,6 +343,10 @@ impl<L: Lab> Setup<L> {
 
     /// Returns whether the proposal has become smaller. `failed` are its own commands.
     fn give_up(&mut self, start: &str, proof: &Proof, failed: &[String]) -> bool {
+        // Tests that are known to fail would also fail without measuring coverage.
+        if !proof.failed_tests.is_empty() && self.situation.proposal.requires(failed) {
+            return false;
+        }
         let proposal = self.situation.proposal.clone();
         let text_of = |proposal: &Proposal| proposal.update(start).ok().map(|new| new.text);
         let differs = |other: &Proposal| text_of(other) != text_of(&proposal);
@@ -485,7 +491,8 @@ impl<L: Lab> Setup<L> {
         self.publish();
         let Tried { draft, proof, .. } = outcome;
         let files = if draft.text.is_empty() { Files::new() } else { draft.files() };
-        Step { message: None, files, findings: proof.findings, failure: proof.failure }
+        let description = self.describe_outcome();
+        Step { message: None, files, findings: proof.findings, failure: proof.failure, description }
     }
 
     fn outcome(&self) -> &Tried {

@@ -16,7 +16,8 @@ fresh checkout in a sandbox, and which checks judge a change. It should run the 
 those that its documentation describes. `stratavore init --schema` prints all keys.
 
 - `workspace.tools` installs languages, as in `{node: .nvmrc, python: \"3.12\"}`. Keep references to version files. With `python`, a virtual environment is on PATH.
-- `workspace.env` sets variables for every command. `${WORKSPACE}` is the top of the tree.
+- `workspace.env` sets variables for every command. `${WORKSPACE}` is the top of the tree. After a change here, all is installed \
+again, so put a variable that only one check or server needs in front of its command.
 - `workspace.setup` is a list of shell commands that install the dependencies. Its result is cached. It may write to the home \
 directory and to files that git ignores. It has no root, no services run yet, and its processes are stopped when it ends.
 - `workspace.refresh` is one shell script that runs at every start, after the services are up. Use it for migrations. A server that \
@@ -105,7 +106,7 @@ impl<L: Lab> Setup<L> {
     }
 
     fn describe_suites(&self) -> Option<String> {
-        let heading = "Account for each of these suites, which are the tests, lints and builds of CI. Give the check that runs it the \
+        let heading = "Account for each of these suites, which are the project's tests, lints and builds. Unless it keeps its command, give the check that runs it the \
              suite's exact name as its `name`, and remove the suite from `not_run`. If several checks run it, add a part in square \
              brackets to each name. If one cannot run here, list it under `checks.not_run` as `{suite: NAME, reason: WHY}` instead.";
         let line = |suite: &Suite| match &suite.command {

@@ -305,12 +305,18 @@ impl Proof {
                 some_of(&self.failed_tests)
             ));
         }
-        let written = &self.facts.added_files | &self.facts.changed_files;
-        if !written.is_empty() {
+        let Facts { added_files, changed_files, .. } = &self.facts;
+        if !changed_files.is_empty() {
+            all.push(format!(
+                "warning: the setup or the checks change {}, which git tracks; commit the result, or use a command that changes nothing",
+                some_of(changed_files)
+            ));
+        }
+        if !added_files.is_empty() {
             all.push(format!(
                 "warning: the setup or the checks write {}; commit these files or add them to .gitignore, or they will appear in every \
                  task's diff",
-                some_of(&written)
+                some_of(added_files)
             ));
         }
         if let Some(failure) = &self.preview_failure {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use stratavore_journal::setup::SetupProgress;
 use stratavore_proto::PRIVATE_ADDRESS_REASON;
+use stratavore_settings::project::NAME;
 
 use super::{Lab, Refusal, Setup, Situation, Tried, proof};
 
@@ -32,6 +33,35 @@ impl<L: Lab> Setup<L> {
             all.extend(self.situation.proposal.gaps(draft));
         }
         all
+    }
+
+    /// Tells the reviewer of a pull request where the file is from, and what merging it changes.
+    pub(super) fn describe_outcome(&self) -> String {
+        let Situation { proposal, existing, is_committed, .. } = &self.situation;
+        let Tried { draft, proof, is_by_agent } = self.outcome();
+        let sources = if proposal.ci_files.is_empty() { "manifests" } else { "CI and manifests" };
+        let repair = if *is_by_agent { ", and a coding agent has repaired it" } else { "" };
+        let mut parts = vec![format!(
+            "`{NAME}` tells Stratavore how to set up a fresh checkout, and which checks judge a task. It was derived from the \
+             repository's {sources}{repair}."
+        )];
+        if *is_committed {
+            let changes = proposal.update(existing).map(|update| update.changes).unwrap_or_default();
+            parts.push("Until this is merged, tasks use the old file.".into());
+            parts.push(String::from_iter(changes.iter().map(|change| format!("- {change}\n"))));
+        } else {
+            parts.push(
+                "Tasks use the setup that is stored with the project, whether you merge this or not. Merge it to keep and edit \
+                 the setup in the repository."
+                    .into(),
+            );
+        }
+        if draft.preview.is_some() {
+            let verb = if proof.preview_failure.is_some() { "does not work yet" } else { "works" };
+            parts.push(format!("Its preview {verb}."));
+        }
+        parts.retain(|part| !part.is_empty());
+        Vec::from_iter(parts.iter().map(|part| part.trim_end())).join("\n\n")
     }
 
     pub(super) fn publish(&mut self) {
