@@ -14,7 +14,7 @@ use crate::session::{SessionSpec, Workspace};
 use crate::state::State;
 
 /// With the project's name, the `workdir` of a session that has no directory on the hosts. An empty one would mean the home.
-const NO_DIRECTORY: &str = "/nonexistent/";
+pub(crate) const NO_DIRECTORY: &str = "/nonexistent/";
 const KEEP_WARM_MAX: u32 = 100;
 const BRANCH_BYTES_MAX: usize = 255;
 

@@ -116,11 +116,8 @@ impl RecordSessionSummaries {
         if let Some(amount) =
             limit_of(after).filter(|_| limit_of(&before).is_none() && session.payer() == session.id)
         {
-            let own = session
-                .spec
-                .session
-                .as_ref()
-                .filter(|spec| spec.cost_limit_source == crate::session::LimitSource::Model);
+            let own = session.spec.session.as_ref();
+            let own = own.filter(|spec| spec.cost_limit_source == crate::session::LimitSource::Model);
             if own.and_then(|spec| spec.cost_limit).is_some_and(|limit| limit > amount) {
                 crate::spending::cost_limit::replace(tx, session.id, amount);
             } else {

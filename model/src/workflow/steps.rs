@@ -166,7 +166,7 @@ impl Approval {
             }
         };
         session.prompt = own.prompt.as_ref().map(|_| prompt);
-        if own.repository.is_some() {
+        if spec.workdir.starts_with(crate::repository::NO_DIRECTORY) {
             spec.workdir.clear();
         }
         spec.session = Some(Box::new(session));

@@ -52,10 +52,12 @@ impl Threads {
         }
     }
 
-    /// Gives a step of a plan the issue on which `lead` was asked for that plan.
-    pub fn add_origin_of(&mut self, lead: &Contribution) {
-        if let Some((id, admitted)) = lead.origin().zip(lead.notes.admitted.clone()) {
-            let closes = !lead.notes.is_about_pull_request && !lead.notes.began_closed;
+    /// Adds the thread on which `earlier` was asked for, for a pull request that continues its work.
+    pub fn add_origin_of(&mut self, earlier: &Contribution) {
+        let notes = &earlier.notes;
+        if let Some((id, admitted)) = earlier.origin().zip(notes.admitted.clone()) {
+            let settles_all = notes.report.has_next_step || !notes.report.is_partial;
+            let closes = settles_all && !notes.is_about_pull_request && !notes.began_closed;
             self.add(Referred { id, closes, admitted }, Intent::Unstated);
         }
     }

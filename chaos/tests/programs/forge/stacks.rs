@@ -197,22 +197,21 @@ fn g12_a_child_keeps_the_targets_checks_and_is_guarded_once_its_parent_is() {
     farm.stub.teach("BAD", "say: I cannot mend that.");
     run(&farm, "schema", None, "run: sed -i 's/sh check/sh lax/' .stratavore.yaml; echo true >lax");
     run(&farm, "api", Some("schema"), "run: printf 'B%s' AD >src/api");
-    let number = farm.await_pull("api", "draft", "fail")["number"].as_u64().unwrap();
-    let schema = farm.repo.pulls().into_iter().find(|pull| pull.number != number).unwrap();
+    let schema = farm.await_ready("schema");
     let rest = Rest::certified(&farm, &farm.admin_context(), true);
     let is_guarded = |name: &str| {
         rest.get(&format!("sessions/{name}")).ok()["session"]["spec"]["session"]["guarded"] == true
     };
     let await_failure_on_parent = || {
         eventually("the target's check to fail on the parent's head", TIMEOUT, || {
-            let pull = farm.repo.pull(number);
+            let pull = farm.repo.pulls().into_iter().nth(1).ok_or("no pull request")?;
             let has_base = farm.repo.log(&format!("{}..{}", pull.branch, schema.branch)).is_empty();
-            let fails =
-                pull.is_draft && pull.body.contains("`sh check`: **") && !pull.body.contains("sh lax");
-            if has_base && fails { Ok(()) } else { Err(format!("{pull:#?}")) }
+            let result = farm.session("api")["result"].clone();
+            let checks = result["checks"].to_string();
+            assert!(!checks.contains("sh lax"), "{checks}");
+            let fails = result["outcome"] == "checks_failed" && checks.contains("sh check");
+            if has_base && fails && pull.is_draft { Ok(()) } else { Err(format!("{result} of {pull:#?}")) }
         });
-        let checks = farm.session("api")["result"]["checks"].to_string();
-        assert!(checks.contains("sh check") && !checks.contains("sh lax"), "{checks}");
     };
     await_failure_on_parent();
     farm.repo.commit(
@@ -285,6 +284,16 @@ fn g12_one_approval_starts_all_steps_of_a_plan_under_one_cost_limit() {
     assert!(budgets.contains(sessions[0]["id"].as_str().unwrap()), "{budgets}");
 }
 
+/// GitHub closes a pull request whose base is deleted.
+fn merge_and_close_the_child(farm: &ForgeFarm, parent: &Pull, child: &Pull) {
+    // Otherwise the bot may change the child's base first.
+    farm.forge.set_away(true);
+    farm.repo.squash("writer", parent.number);
+    farm.repo.delete_branch("writer", &parent.branch);
+    farm.forge.set_away(false);
+    assert!(!farm.repo.pull(child.number).is_open);
+}
+
 #[test]
 fn g12_a_plan_on_an_issue_becomes_a_stack_that_outlives_the_closing_of_a_child() {
     let farm = farm(Kind::GitHub);
@@ -297,16 +306,30 @@ fn g12_a_plan_on_an_issue_becomes_a_stack_that_outlives_the_closing_of_a_child()
     let lead = format!("web-issue-{issue}");
     let [first, second, _] = await_steps(&farm, &lead, issue);
 
-    // Otherwise the bot may change the child's base first.
-    farm.forge.set_away(true);
-    repo.squash("writer", first.number);
-    repo.delete_branch("writer", &first.branch);
-    farm.forge.set_away(false);
-    assert!(!repo.pull(second.number).is_open);
+    merge_and_close_the_child(&farm, &first, &second);
     let again = await_own_change(&farm, &format!("{lead}-step-2"), "main", &["src/api"]);
     assert!(again.body.contains(&format!("Part of #{issue}.")), "{}", again.body);
     await_own_change(&farm, &format!("{lead}-step-3"), &again.branch, &["src/page"]);
     repo.squash("writer", again.number);
     let last = await_own_change(&farm, &format!("{lead}-step-3"), "main", &["src/page"]);
     assert!(repo.issue(issue).is_open && last.body.contains(&format!("Closes #{issue}.")), "{}", last.body);
+}
+
+#[test]
+fn g12_a_blocked_issue_is_still_closed_by_the_pull_request_that_replaces_its_first() {
+    let farm = farm(Kind::GitHub);
+    let repo = &farm.repo;
+    let (blocker, schema) = farm.assign("Add the schema", "run: echo schema >schema");
+    let first = farm.await_ready(&schema);
+    let issue = repo.open_issue("writer", "Add the API", "Please.");
+    let id = repo.api("writer", "GET", &format!("/issues/{blocker}"), serde_json::Value::Null)["id"].clone();
+    let path = format!("/issues/{issue}/dependencies/blocked_by");
+    repo.api("writer", "POST", &path, serde_json::json!({"issue_id": id}));
+    farm.stub.teach("Add the API", "run: cp schema api");
+    repo.label("writer", issue, "stratavore");
+    let api = format!("web-issue-{issue}");
+    let second = await_own_change(&farm, &api, &first.branch, &["api"]);
+    merge_and_close_the_child(&farm, &first, &second);
+    let again = await_own_change(&farm, &api, "main", &["api"]);
+    assert!(again.body.contains(&format!("Closes #{issue}.")), "{}", again.body);
 }
