@@ -18,6 +18,7 @@ use super::Api;
 use super::caller::{Authorized, Operate};
 use super::launch::rejected;
 use super::tasks::{earlier_launch, session_of, session_spec};
+use super::threads::READ_TIMEOUT;
 use super::workflows::resolve_task;
 use crate::convert::id;
 use crate::error::ApiError;
@@ -208,7 +209,7 @@ impl Api {
                 }
                 Step::StoreMessage(runner) => {
                     let text;
-                    (text, notes) = Box::pin(self.with_threads(id, &request.message)).await;
+                    (text, notes) = Box::pin(self.with_threads(id, &request.message, READ_TIMEOUT)).await;
                     Box::pin(self.store_message(caller, runner, id, ids.message, &text)).await
                 }
                 Step::Wait if matches!(timeout_at(deadline, applied.changed()).await, Ok(Ok(()))) => Ok(()),

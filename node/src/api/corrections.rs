@@ -11,6 +11,7 @@ use uuid::Uuid;
 use super::Api;
 use super::caller::{Authorized, Operate};
 use super::continuation::message_request_id;
+use super::threads::URGENT_READ_TIMEOUT;
 use super::workflows::resolve_task;
 use crate::error::ApiError;
 use crate::persons;
@@ -122,7 +123,7 @@ impl Api {
             Step::Done => Ok(()),
             Step::Send(runner, mut command) => {
                 if let ChatCommand::Interrupt(text) = &mut command {
-                    (*text, notes) = Box::pin(self.with_threads(session, text)).await;
+                    (*text, notes) = Box::pin(self.with_threads(session, text, URGENT_READ_TIMEOUT)).await;
                 }
                 Box::pin(self.send_command(caller, runner, session, request_id, &command)).await
             }

@@ -23,9 +23,9 @@ use crate::persons::is_personal;
 const THREADS_VERSION: u32 = 11;
 /// A launch's message may have 16 KiB, and the approval of a plan adds to it.
 const MESSAGE_BYTES_MAX: usize = 15 << 10;
-const READ_TIMEOUT: Duration = Duration::from_secs(20);
-/// A correction must not wait long for the forge.
-const READ_TIMEOUT_WITHIN_RUN: Duration = Duration::from_secs(3);
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(20);
+/// An interrupt must not wait long for the forge.
+pub(super) const URGENT_READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// A running session has no file with the rest of a thread.
 const THREAD_BYTES_MAX_WITHIN_RUN: usize = 256 << 10;
 const ONLY_SANDBOXED: &str =
@@ -166,9 +166,14 @@ impl Api {
         Ok(notes)
     }
 
-    /// Returns what a running session gets for a person's `message`, and what that person must be told. Nothing holds the message back,
-    /// since it may be a correction. A session becomes guarded only when a run begins, so any other gets no thread.
-    pub(super) async fn with_threads(&self, session: Uuid, message: &str) -> (String, Vec<String>) {
+    /// Returns what a running session gets for a person's `message`, and what that person must be told. The message is never
+    /// refused, since it may be a correction. A session becomes guarded only when a run begins, so any other gets no thread.
+    pub(super) async fn with_threads(
+        &self,
+        session: Uuid,
+        message: &str,
+        patience: Duration,
+    ) -> (String, Vec<String>) {
         let unchanged = || (message.to_owned(), Vec::new());
         let found = self.raft.read(|state| {
             let record = state.session(session)?;
@@ -184,7 +189,7 @@ impl Api {
         let why = if !spec.isolation.is_sandboxed() || is_personal {
             ONLY_SANDBOXED.into()
         } else if spec.is_guarded() {
-            match self.read_threads(&request, &setting, &mut threads, READ_TIMEOUT_WITHIN_RUN).await {
+            match self.read_threads(&request, &setting, &mut threads, patience).await {
                 Ok(briefing) if briefing.is_empty() => return (message.into(), briefing.notes),
                 Ok(briefing) => {
                     let text = briefing.text(THREAD_BYTES_MAX_WITHIN_RUN, setting.dialect());
