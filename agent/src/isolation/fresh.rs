@@ -121,7 +121,7 @@ impl FreshSandboxes {
 
     /// Likewise, but equal for a setup task's proof with these `settings` and for the task that gets them.
     pub(crate) fn conditions_of_proof(&self, settings: &Settings) -> serde_json::Value {
-        let mut hosts = self.egress.rules().hosts.clone();
+        let mut hosts = self.egress.rules().hosts;
         hosts.retain(|host| host != CONDA_HOST);
         self.conditions_with(settings, &hosts)
     }

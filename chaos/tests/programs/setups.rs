@@ -147,7 +147,7 @@ fn after_a_failed_setup_tasks_run_untested_until_somebody_asks_again() {
     assert_eq!(farm.session("web-setup")["stage"], "needs_you");
     assert!(first.stderr.contains("a cost limit of $25.00"), "{first}");
     let task = api(&farm).get("sessions/web-1").ok();
-    assert!(task["session"]["cost_limit_micro_usd"].to_string().contains("25000000"), "{task}");
+    assert!(task.to_string().contains(r#""cost_limit":25000000"#), "{task}");
     let next = farm.cli(&["run", "--project", "web", "--after", "web-1", "run: touch next"]).ok();
     assert!(next.stdout.contains("it is untested, because web-setup"), "{next}");
     run().says(&["will be untested", "stratavore init"]);

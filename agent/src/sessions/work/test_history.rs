@@ -142,7 +142,9 @@ impl Steward<'_> {
 
     /// Sets [`Finding::named`].
     pub(super) fn find_named_failures(&mut self, findings: &mut [Finding]) {
-        if findings.iter().all(|found| found.excused_tests().next().is_none()) {
+        // The request of a setup's repair quotes the failing tests, and asks nobody to fix them.
+        let is_offering_setup = self.work.is_after_setup && self.start.is_woken;
+        if is_offering_setup || findings.iter().all(|found| found.excused_tests().next().is_none()) {
             return;
         }
         let request = self.read_request();

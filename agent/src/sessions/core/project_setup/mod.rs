@@ -455,12 +455,13 @@ impl<L: Lab> Setup<L> {
             draft.checks.open_suites().any(|open| is_new || listed.iter().all(|old| old.suite != open.suite));
         let may_miss_tests = *has_test_files && proposal.finds_no_tests(draft);
         let may_miss_preview = proposal.lacks_preview && draft.preview.is_none();
+        let has_flaws = !proof.failed_tests.is_empty() || !proof.facts.changed_files.is_empty();
         order.repair != Repair::Never
             && (self.situation.has_message
                 || proof.failure.is_some()
                 || proof.preview_failure.is_some()
                 || has_open_gate
-                || (is_new && (may_miss_tests || may_miss_preview || !proof.failed_tests.is_empty())))
+                || (is_new && (may_miss_tests || may_miss_preview || has_flaws)))
     }
 
     fn ask(&mut self, message: String) -> Step {

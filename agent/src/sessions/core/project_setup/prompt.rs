@@ -121,6 +121,10 @@ impl<L: Lab> Setup<L> {
         let refused = self.refusals().into_iter().map(|refusal| refusal.target);
         let mut parts = Vec::from_iter(list("The destinations that were refused:", refused));
         parts.extend(list("What the sandbox lacks:", proof.shortfalls.iter().cloned()));
+        parts.extend(list(
+            "The tracked files that the setup or the checks change, although they should not:",
+            proof.facts.changed_files.iter().cloned(),
+        ));
         parts.push(match &proof.failure {
             Some(failure) => format!("The last try has failed: {failure}"),
             None if !proof.failed_tests.is_empty() => "Some tests have failed in the last try.".into(),

@@ -115,16 +115,13 @@ fn is_same_apart_from_name(one: &Check, other: &Check) -> bool {
     *one == Check { name: one.name.clone(), ..other.clone() }
 }
 
-/// Whether a proof of one draft says all about the checks of the other.
-pub(super) fn has_same_checks(one: &Draft, other: &Draft) -> bool {
-    let conditions = |draft: &Draft| (draft.checks.port, draft.checks.timeout, draft.checks.commands.len());
-    (&one.workspace, &one.new_files) == (&other.workspace, &other.new_files)
-        && conditions(one) == conditions(other)
-        && one
-            .checks
-            .checks()
-            .zip(other.checks.checks())
-            .all(|(one, other)| is_same_apart_from_name(&one, &other))
+/// Whether `new` runs nothing but checks of `old`, in the same order and under the same conditions.
+pub(super) fn adds_no_check(old: &Draft, new: &Draft) -> bool {
+    let conditions = |draft: &Draft| (draft.checks.port, draft.checks.timeout);
+    let mut known = old.checks.checks();
+    (&old.workspace, &old.new_files) == (&new.workspace, &new.new_files)
+        && conditions(old) == conditions(new)
+        && new.checks.checks().all(|check| known.any(|other| is_same_apart_from_name(&check, &other)))
 }
 
 impl Extent {
@@ -138,8 +135,8 @@ impl Extent {
         let checks = Vec::from_iter(draft.checks.checks());
         for (before, (check, found)) in old.checks.checks().zip(&proof.findings).enumerate() {
             match checks.iter().position(|new| is_same_apart_from_name(new, &check)) {
-                // A build that has failed can still have made what the tests need.
-                None if found.may_build() => break,
+                // A build that has failed can still have made what the tests or the preview need.
+                None if found.may_build() => return self,
                 Some(now) if self.settled.iter().any(|(known, _)| *known == now) => {}
                 Some(now) if found.report.is_some() && (!found.has_failed() || is_explained(found)) => {
                     self.settled.push((now, before));

@@ -4,7 +4,7 @@ use stratavore_journal::setup::Files;
 use stratavore_proposal::{COMPOSE_FILE, Draft, OMISSIONS_HEADING};
 use stratavore_settings::project::NAME;
 
-use super::proof::{Extent, Proof, has_same_checks, some_of};
+use super::proof::{Extent, Proof, adds_no_check, some_of};
 use super::{Lab, Setup, Step, Tried, suites};
 
 /// How many files of the agent are proved.
@@ -128,13 +128,13 @@ impl<L: Lab> Setup<L> {
     /// `checks: true` passes from nothing too, and so does a setup that deletes the failing test.
     fn prove_strictly(&mut self, draft: Draft) -> Tried {
         // Many repairs change only the preview, or what is listed as not run.
-        let proven = self.best.clone().filter(|best| {
-            has_same_checks(&best.draft, &draft)
-                && best.proof.failed_tests.is_empty()
-                && self.retried.is_empty()
-        });
-        let extent = Extent { has_control: proven.is_none(), ..Extent::default() };
-        let mut tried = self.prove(draft, &extent, proven.as_ref());
+        let says_enough = |old: &&Tried| {
+            adds_no_check(&old.draft, &draft) && old.proof.failed_tests.is_empty() && self.retried.is_empty()
+        };
+        let is_same = |best: &Tried| adds_no_check(&best.draft, &draft) && adds_no_check(&draft, &best.draft);
+        let extent = Extent { has_control: !self.best.as_ref().is_some_and(is_same), ..Extent::default() };
+        let before = [&self.last].into_iter().chain(&self.best).find(says_enough).cloned();
+        let mut tried = self.prove(draft, &extent, before.as_ref());
         while tried.proof.failure.is_some() && self.record_failures(&tried.proof) {
             tried = match self.with_excuses(tried.draft.clone()) {
                 Ok(draft) => self.prove(draft, &extent, None),

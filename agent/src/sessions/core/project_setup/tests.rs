@@ -176,6 +176,16 @@ fn tests_run_again_only_after_a_repair_that_can_affect_them() {
 }
 
 #[test]
+fn tests_that_have_passed_beside_a_failing_lint_do_not_run_again_without_it() {
+    let mut setup = setup("abc", "-!", Order::default());
+    let first = setup.begin().files[NAME].replacen("- npm test", "- npm test fixed", 1);
+    let with_lint = first.replacen("- npm test fixed", "- npm test fixed\n    - npx eslint src", 1);
+    assert!(setup.hand_in(&with_lint).message.is_some_and(|text| text.contains("output of npx eslint src")));
+    assert_eq!(setup.hand_in(&first).message, None);
+    assert_eq!(setup.lab.runs.iter().filter(|run| *run == "npm test fixed").count(), 1);
+}
+
+#[test]
 fn a_file_with_only_quotas_is_set_up_like_none_and_keeps_them() {
     let existing = "quotas:\n  max_runners: 2\n";
     for (files, is_asked, expected) in
@@ -191,6 +201,14 @@ fn a_file_with_only_quotas_is_set_up_like_none_and_keeps_them() {
             setup.report()
         );
     }
+}
+
+#[test]
+fn the_agent_is_asked_about_a_draft_that_changes_tracked_files() {
+    let ci = CI.1.replace("npm ci", "npm ci --edit");
+    let lab = Fake { tests: "abc", lint: "-", ..Fake::default() };
+    let message = Setup::new(lab, situation(&[PACKAGE, (CI.0, &ci)])).begin().message.unwrap();
+    assert!(message.contains("although they should not:\n- test.js"), "{message}");
 }
 
 #[test]
