@@ -425,13 +425,6 @@ impl Repo {
         self.bare().attempt(&["cat-file", "blob", &format!("{revision}:{path}")]).ok()
     }
 
-    /// The content of each file that a pull request of `head` into `base` shows. `None` stands for a deletion.
-    pub fn changes(&self, base: &str, head: &str) -> BTreeMap<String, Option<String>> {
-        let range = format!("{base}...{head}");
-        let paths = self.bare().run(&["diff", "-z", "--name-only", "--no-renames", &range, "--"]);
-        paths.split_terminator('\0').map(|path| (path.to_owned(), self.file(head, path))).collect()
-    }
-
     /// The commits of a branch or of a range such as `main..fix`, the newest first.
     pub fn log(&self, range: &str) -> Vec<Commit> {
         self.bare().log(range)

@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::Plan;
 use stratavore_chaos::forge::ForgeFarm;
 use stratavore_chaos::sessions::SessionFarm;
-use stratavore_test_forge::{CiState, Kind, Repo, TestForge};
+use stratavore_test_forge::{Kind, TestForge};
 
 use crate::bench::Figure;
 
@@ -17,22 +16,9 @@ const TURN_SECONDS: u64 = 20;
 /// From when a pull request is first ready. Several are reviewed at once.
 const REVIEW: Duration = Duration::from_secs(60);
 const SETTINGS: &str = "project: {name: web}\nchecks: {commands: ['! grep -r BAD src']}\n";
-const WORKFLOW: &str = "on: pull_request\njobs: {test: {runs-on: ubuntu-latest, steps: [{run: 'true'}]}}\n";
 
-/// Gitea decides which runs there are. It has no runner, so this passes them at once.
-fn pass_ci(repo: &Repo, commit: &str) {
-    let all = repo.api("writer", "GET", &format!("/commits/{commit}/status"), Value::Null);
-    for status in all["statuses"].as_array().into_iter().flatten() {
-        let name = status["context"].as_str().unwrap_or_default();
-        if status["status"] == "pending" && name.ends_with("(pull_request)") {
-            repo.post_ci(commit, name, CiState::Passed, "");
-        }
-    }
-}
-
-fn measure(side: &str, is_stacked: bool) -> [Figure; 3] {
-    let files =
-        [(".stratavore.yaml", SETTINGS), (".gitea/workflows/ci.yml", WORKFLOW), ("src/first", "first\n")];
+fn measure(side: &str, is_stacked: bool) -> [Figure; 2] {
+    let files = [(".stratavore.yaml", SETTINGS), ("src/first", "first\n")];
     let farm =
         ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::start(Kind::Gitea), &files);
     // Checks would get this key, so no check run could take their place.
@@ -53,12 +39,7 @@ fn measure(side: &str, is_stacked: bool) -> [Figure; 3] {
             launched += 1;
         }
         for pull in farm.pulls() {
-            if let Some(commit) = pull["pushed"].as_str().filter(|commit| !commit.is_empty()) {
-                heads.insert(commit.to_owned());
-                if pull["state"] != "ready" && pull["state"] != "merged" {
-                    pass_ci(&farm.repo, commit);
-                }
-            }
+            heads.extend(pull["pushed"].as_str().map(String::from));
             let Some(number) = pull["number"].as_u64().filter(|_| pull["state"] == "ready") else { continue };
             let is_reviewed = ready_at.entry(number).or_insert_with(Instant::now).elapsed() >= REVIEW;
             if is_reviewed && pull["base"] == "main" && pull["session"] == format!("step-{merged}") {
@@ -68,11 +49,9 @@ fn measure(side: &str, is_stacked: bool) -> [Figure; 3] {
         }
         merged == STEPS
     });
-    let seconds = began.elapsed().as_secs_f64();
-    let runs = farm.repo.api("owner", "GET", "/actions/runs", Value::Null)["total_count"].as_f64();
     [
-        Figure::new(format!("five_steps_{side}"), seconds, "s", ""),
-        Figure::new(format!("five_steps_{side}_ci_runs"), runs.expect("a count"), "runs", ""),
+        Figure::new(format!("five_steps_{side}"), began.elapsed().as_secs_f64(), "s", ""),
+        // Each starts CI once.
         Figure::new(format!("five_steps_{side}_pushes"), heads.len() as f64, "pushes", ""),
     ]
 }

@@ -43,7 +43,6 @@ mod pushes;
 mod reactions;
 mod requests;
 mod sequences;
-mod stack_sequences;
 mod stacks;
 mod strangers;
 mod targets;
