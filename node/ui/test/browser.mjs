@@ -138,10 +138,11 @@ export async function act(page, name) {
   await until(`the action ${name}`, async () => {
     await button.waitFor({ state: "attached" });
     if (!(await button.isVisible())) await actions.getByLabel("More actions").click();
+    const place = page.url();
     return button.click({ timeout: 2000 }).then(
       () => true,
       // On a busy machine, the click can have landed all the same.
-      () => page.getByRole("dialog").isVisible(),
+      () => page.url() !== place || page.getByRole("dialog").isVisible(),
     );
   });
 }

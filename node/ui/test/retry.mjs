@@ -4,7 +4,7 @@
 import assert from "node:assert/strict";
 import { act, cli, go, inspect, press, scenario, sees, serve, unfold, until, visit } from "./browser.mjs";
 
-const SHOW = "run: echo $COLOUR-$SHOP_TOKEN-$(cat local one two 2>/dev/null | xargs) >seen";
+const SHOW = "run: echo $COLOUR-${SHOP_TOKEN:+set}-$(cat local one two 2>/dev/null | xargs) >seen";
 
 const sessionOf = (page, session) =>
   page.evaluate(async (body) => {
@@ -37,25 +37,27 @@ async function start(page) {
 
 const seenBy = async ({ id }) => /\+\+\+ b\/seen\n.*\n\+(.*)/.exec(await cli(`sessions diff ${id}`))?.[1];
 
-/** Without what must differ between two tasks. */
+/** Without the ids, and the terminal that `launch` gives to every runner. */
 const settings = ({ spec, after }) => ({
   ...spec,
   after,
   tty: undefined,
+  rows: undefined,
+  cols: undefined,
   session: { ...spec.session, id: undefined, origin: Boolean(spec.session.origin) },
 });
 
 async function uploaded(page) {
   const flags = "--from . -e COLOUR=red -e SHOP_TOKEN=made-up --max-cost 3 --max-runtime 20m --token-limit 900000";
-  await launch("given", `${flags} --model claude-sonnet-5 --memory 512M --check true`, SHOW);
+  await launch("given", `${flags} --model claude-sonnet-5 --slots 2 --check true`, SHOW);
   await edit(page, "given");
-  await sees(page, /first files, variables \(COLOUR, SHOP_TOKEN\), resources, token limit/);
+  await sees(page, /first files, variables \(.*COLOUR, SHOP_TOKEN.*\), resources, token limit/);
   await sees(page, "up to $3 · up to 20 min");
   await inspect(page, "retry-inherited");
   assert.ok(!(await page.evaluate("JSON.stringify(localStorage)")).includes("made-up"));
   const again = await start(page);
   assert.deepEqual(settings(again), settings(await sessionOf(page, "given")));
-  assert.match(await seenBy(again), /^red-.+-mine$/);
+  assert.equal(await seenBy(again), "red-set-mine");
 
   await edit(page, again.name);
   await press(page, "Leave them out");
@@ -67,7 +69,7 @@ async function uploaded(page) {
 async function ofColleague() {
   const page = await visit(await serve(["--context", process.argv[2]]).link());
   await edit(page, "given");
-  await sees(page, /variables belong to \S+, and are not set: SHOP_TOKEN/);
+  await sees(page, /variables belong to \S+, and are not set: .*SHOP_TOKEN/);
   await inspect(page, "retry-colleague");
   assert.equal(await seenBy(await start(page)), "red--mine");
 }

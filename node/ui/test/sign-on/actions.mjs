@@ -45,15 +45,14 @@ async function runFarm(page) {
 
 async function invite(page) {
   // The page is told that the sign-in is old. The way to the provider and back is real.
-  await page.route(
-    "**/api/v1/whoami",
-    async (route) => route.fulfill({ json: { ...(await (await route.fetch()).json()), recent_until_unix_ms: 1 } }),
-    { times: 1 },
-  );
   await go(page, "#/people");
+  await page.route("**/api/v1/whoami", async (route) =>
+    route.fulfill({ json: { ...(await (await route.fetch()).json()), recent_until_unix_ms: 1 } }),
+  );
   await page.reload();
   await press(page, "Invite");
   await inspect(page, "sign-on-invite-old");
+  await page.unrouteAll({ behavior: "ignoreErrors" });
   await page.getByRole("link", { name: "Sign in again" }).click();
   await consent(page);
   await press(page, "Invite");
