@@ -42,7 +42,7 @@ function Panel({ project, setup, onChange }: { project: string; setup: ProjectSe
         Object.entries({ ".stratavore.yaml": stored.text, ...stored.files }).map(([name, text]) => (
           <details key={name}>
             <summary>{revealed(name)}</summary>
-            <pre tabIndex={0}>{revealed(text)}</pre>
+            <pre class="setup-file">{revealed(text)}</pre>
           </details>
         ))}
       {task && (
