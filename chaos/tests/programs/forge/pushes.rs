@@ -290,7 +290,7 @@ fn g2_a_pull_request_has_every_pushed_edit_once_whatever_has_happened_since_the_
 #[test]
 fn g2_pushed_edits_arrive_once_after_a_squash_and_after_the_persons_rebase() {
     use Meanwhile::{Nothing, PersonRebases, Squashed};
-    go_back_and_forth(&checked_farm(), &[Nothing, Squashed, Nothing, PersonRebases]);
+    go_back_and_forth(&checked_farm(), &[Nothing, PersonRebases, Squashed, Nothing]);
 }
 
 #[test]
