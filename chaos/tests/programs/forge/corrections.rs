@@ -29,25 +29,28 @@ fn s11_a_comment_joins_the_running_turn_and_an_interrupt_leaves_no_pull_request_
 }
 
 #[test]
-fn a_message_during_the_checks_does_not_replace_the_answer_to_the_issue() {
+fn a_message_during_the_checks_does_not_replace_the_answer_on_the_forge() {
     let files = [(".stratavore.yaml", "project: {name: web}\nchecks: 'test ! -e slow || sleep 1000'\n")];
     let farm =
         ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::start(Kind::Gitea), &files);
-    let script = "run: mv slow fast ;; say: It is renamed.";
-    for (title, kind) in [("Lists crash", "comment"), ("Maps crash", "message")] {
-        let (issue, name) = farm.assign(title, "run: touch slow ;; say: It works now.");
-        farm.await_session(&name, "checking", |session| session["checks"]["state"] == "running");
-        if kind == "comment" {
-            mention(&farm, issue, "rename it", script);
-        } else {
-            farm.cli(&["run", "-c", &name, "-d", script]).ok();
-        }
-        let body = farm.await_ready(&name).body;
-        assert!(
-            body.contains(&format!("It works now.\n\nAfter a later {kind}:\n\nIt is renamed.")),
-            "{body}"
-        );
-    }
+    let (issue, name) = farm.assign("Lists crash", "run: touch slow ;; say: Lists work now.");
+    let await_checks = |answer: &str| {
+        farm.await_session(&name, "checking", |session| {
+            session["checks"]["state"] == "running" && session["last_sentence"] == answer
+        })
+    };
+    await_checks("Lists work now.");
+    mention(&farm, issue, "rename it", "run: mv slow fast ;; say: It is renamed.");
+    let pull = farm.await_ready(&name);
+    let report = "Lists work now.\n\nAfter a later comment:\n\nIt is renamed.";
+    assert!(pull.body.contains(report), "{}", pull.body);
+
+    mention(&farm, pull.number, "and the maps", "run: touch slow ;; say: Maps work now.");
+    await_checks("Maps work now.");
+    farm.cli(&["run", "-c", &name, "-d", "run: mv slow quick ;; say: It is quick."]).ok();
+    let reply = farm.await_comment(pull.number, "It is quick.");
+    assert!(reply.contains("Maps work now.\n\nAfter a later message:\n\nIt is quick."), "{reply}");
+    assert!(!reply.contains("Lists work now."), "{reply}");
 }
 
 /// The comment comes with the review or with the first tool call, depending on whether it is passed on before the run begins.
