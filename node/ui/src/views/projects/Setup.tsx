@@ -47,7 +47,7 @@ function Panel({ project, setup, onChange }: { project: string; setup: ProjectSe
         ))}
       {task && (
         <p>
-          <a href={`#/sessions/${task.id}`}>Open {task.name}</a>
+          <a href={`#/sessions/${task.id}${task.result?.succeeded ? "/changes" : ""}`}>Open {task.name}</a>
           {!task.live && task.result?.succeeded && <span class="quiet"> to download or publish its file.</span>}
         </p>
       )}
