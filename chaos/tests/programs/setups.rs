@@ -42,6 +42,15 @@ fn laptop_farm() -> SessionFarm {
     farm
 }
 
+/// Moves the laptop's repository to where the node and the host, which has a disk of its own, can fetch it. Returns its URL.
+fn move_to_origin(farm: &SessionFarm) -> String {
+    for dir in [farm.path("shop.git"), farm.disk(0).join("shop.git")] {
+        farm.laptop(&format!("git clone -q --bare . {}", dir.display()));
+    }
+    farm.laptop("rm -rf .git");
+    format!("file://{}", farm.path("shop.git").display())
+}
+
 fn api(farm: &SessionFarm) -> Rest {
     Rest::certified(farm, &farm.admin_context(), true)
 }
@@ -234,8 +243,7 @@ fn a_label_sets_the_project_up_and_the_file_is_offered_as_a_pull_request() {
 #[test]
 fn init_sets_a_project_up_from_its_url_without_a_checkout() {
     let farm = laptop_farm();
-    let url = format!("file://{}", farm.path("shop.git").display());
-    farm.laptop(&format!("git clone -q --bare . {}; rm -rf .git", farm.path("shop.git").display()));
+    let url = move_to_origin(&farm);
     farm.cli(&["init", &url, "--dry-run"]).refused(2, &["needs a checkout"]);
     let ran = farm.cli(&["init", &url]).ok().says(&["created project shop", "1 passed"]);
     assert!(ran.stdout.contains("stored with the project shop"), "{ran}");

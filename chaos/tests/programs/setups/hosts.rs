@@ -47,19 +47,14 @@ fn the_proofs_the_repair_and_the_first_task_share_one_installation() {
 #[test]
 fn the_environment_of_a_stored_setup_is_kept_warm() {
     let farm = stamped_farm();
-    let origin = farm.path("shop.git");
-    farm.laptop(&format!(
-        "echo 'test -s stamp' >test.sh; git commit -qam test; git clone -q --bare . {}",
-        origin.display()
-    ));
-    farm.cli(&["init", &format!("file://{}", origin.display())]).ok();
+    farm.laptop("echo 'test -s stamp' >test.sh; git commit -qam test");
+    farm.cli(&["init", &super::move_to_origin(&farm)]).ok();
     farm.cli(&words("environments clear --project shop")).ok();
     farm.cli(&words("projects set shop --isolation sandbox --keep-warm 1")).ok();
     eventually("the base branch's environment", TIMEOUT, || {
         let listed = farm.cli(&["environments"]).ok();
         if listed.stdout.contains("npm ci") { Ok(()) } else { Err(listed) }
     });
-    farm.laptop("rm -rf .git");
     farm.cli(&["run", "--project", "shop", "run: touch new"]).ok();
     let log = farm.cli(&words("logs shop-1")).ok();
     assert!(!log.stdout.contains("building the environment"), "{log}");

@@ -165,7 +165,7 @@ fn tests_run_again_only_after_a_repair_that_can_affect_them() {
         ("quotas:", "preview: {command: serve, port: 3000}\nquotas:", 1),
         ("- npm test", "- {name: 'ci.yml, job test', run: npm test}", 1),
         ("- npm test", "- npm test fixed", 2),
-        ("workspace:", "workspace:\n  env: {A: b}", 2),
+        ("env:", "env:\n    A: b", 2),
     ] {
         let mut setup = setup("abc", "-!", Order::default());
         let file = setup.begin().files[NAME].replacen(old, new, 1);
