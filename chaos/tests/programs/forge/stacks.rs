@@ -185,7 +185,9 @@ fn g12_work_that_is_published_after_it_was_handed_on_is_not_the_childs() {
         farm.line(&format!("pr {child} -d"));
         let upper = await_own_change(&farm, child, &pull.branch, paths);
         for commit in farm.repo.log(&format!("{}..{}", pull.branch, upper.branch)) {
-            assert_eq!(farm.repo.file(&commit.id, &format!("src/{parent}-scratch")), None);
+            // A commit on one of the parent's old commits has the file, but none may add it.
+            let has_scratch = |id: &String| farm.repo.file(id, &format!("src/{parent}-scratch")).is_some();
+            assert!(!has_scratch(&commit.id) || commit.parents.iter().any(has_scratch), "{commit:?}");
         }
         assert_eq!(farm.stub.requests().len(), requests);
     }
