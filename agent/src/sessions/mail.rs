@@ -5,14 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use stratavore_adapter::ChatCommand;
-use stratavore_adapter::mail::Message;
+use stratavore_adapter::mail::{Handed, INTERRUPT_SUFFIX, Message};
+use stratavore_adapter::{ChatCommand, Kind};
 use stratavore_journal::{names, remote};
 use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::{MailCall, MailMessage, Words};
 use tokio::sync::{Notify, oneshot};
 use tracing::{debug, warn};
 
+use super::core::{Collected, Event};
+use super::journal::{Journal, redact_record};
+use super::session_run::SessionRun;
 use super::{Error, GatewayClient, Sessions};
 
 /// The shortest time between two calls, since a node that lags can announce a message that is gone.
@@ -111,4 +114,43 @@ async fn text_of(gateway: &GatewayClient, message: &MailMessage) -> Result<Optio
         Some(Ok(ChatCommand::Interrupt(text))) => Some((text, true)),
         Some(_) => None,
     })
+}
+
+impl SessionRun {
+    pub(super) async fn collect_mail(self: &Arc<Self>, call: MailCall, ticket: u32) -> Result<(), Error> {
+        let is_last = call.is_last;
+        let (given, waiting) = if self.plan.start.kind == Kind::Command {
+            Default::default()
+        } else {
+            self::call(&self.gateway, call.clone()).await?
+        };
+        let left = super::core::left_waiting(&call, &given, waiting);
+        let (has_more, has_interrupt) =
+            (!left.is_empty(), left.iter().any(|id| id.ends_with(INTERRUPT_SUFFIX)));
+        for message in &given {
+            super::images::fetch_all(&self.gateway, &self.session_dir, &message.text).await;
+        }
+        let receive = super::pushes::receive(&self.gateway, &self.session_dir, self.work_tree(), &given);
+        let pushes = Box::pin(receive).await?;
+        let was_given = !given.is_empty();
+        let hand_over = move |run: &Self, journal: &mut Journal| {
+            for push in pushes {
+                let records = push.records(journal, &run.plan);
+                journal.queue(records.into_iter().map(|record| redact_record(&run.secrets(), record)));
+            }
+            let (records, messages) = journal.messages.accept(given);
+            journal.queue(records.into_iter().map(|record| redact_record(&run.secrets(), record)));
+            journal.sync()?;
+            let is_answer = !messages.is_empty() || (is_last && !was_given);
+            if is_answer {
+                let home = run.session_dir.coding_agent_home();
+                run.session_dir.owner.hand_messages(home, Handed { ticket, messages, has_more })?;
+                run.wake_sandbox();
+            }
+            Ok(is_answer)
+        };
+        let was_handed = (was_given || is_last) && self.with_journal(hand_over).await?;
+        self.observe(Event::Collected(Collected { was_given, was_handed, has_interrupt }));
+        Ok(())
+    }
 }

@@ -8,24 +8,23 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use stratavore_adapter::mail::{Handed, INTERRUPT_SUFFIX};
 use stratavore_adapter::{Activity, Kind, Mode};
 use stratavore_journal::{Record, Stop, names, remote};
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::host_call::Call;
-use stratavore_proto::v1::{MailCall, RunnerState, SessionSummary};
+use stratavore_proto::v1::{RunnerState, SessionSummary};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::core::task_report::Expectations;
-use super::core::{Action, Collected, Entry, Event, Look, Process, Run, Settings};
+use super::core::{Action, Entry, Event, Look, Process, Run, Settings};
 use super::egress::RecordedTraffic;
-use super::journal::{Journal, redact, redact_record};
+use super::journal::{Journal, redact};
 use super::manage::runner_state;
 use super::secrets::SecretValues;
 use super::start_log::StartLog;
-use super::{Error, GatewayClient, RunPlan, SessionDir, Sessions, mail, pressure, run_blocking};
+use super::{Error, GatewayClient, RunPlan, SessionDir, Sessions, pressure, run_blocking};
 use crate::isolation::exec_socket;
 use crate::isolation::sandbox::{self, RunDir};
 use crate::runner::Client;
@@ -482,43 +481,6 @@ impl SessionRun {
             run.sessions.meter.record_transcript_usage(&run.plan.runner, &journal.reader.summary())
         })
         .await
-    }
-
-    async fn collect_mail(self: &Arc<Self>, call: MailCall, ticket: u32) -> Result<(), Error> {
-        let is_last = call.is_last;
-        let (given, waiting) = if self.plan.start.kind == Kind::Command {
-            Default::default()
-        } else {
-            mail::call(&self.gateway, call.clone()).await?
-        };
-        let left = super::core::left_waiting(&call, &given, waiting);
-        let (has_more, has_interrupt) =
-            (!left.is_empty(), left.iter().any(|id| id.ends_with(INTERRUPT_SUFFIX)));
-        for message in &given {
-            super::images::fetch_all(&self.gateway, &self.session_dir, &message.text).await;
-        }
-        let receive = super::pushes::receive(&self.gateway, &self.session_dir, self.work_tree(), &given);
-        let pushes = Box::pin(receive).await?;
-        let was_given = !given.is_empty();
-        let hand_over = move |run: &Self, journal: &mut Journal| {
-            for push in pushes {
-                let records = push.records(journal, &run.plan);
-                journal.queue(records.into_iter().map(|record| redact_record(&run.secrets(), record)));
-            }
-            let (records, messages) = journal.messages.accept(given);
-            journal.queue(records.into_iter().map(|record| redact_record(&run.secrets(), record)));
-            journal.sync()?;
-            let is_answer = !messages.is_empty() || (is_last && !was_given);
-            if is_answer {
-                let home = run.session_dir.coding_agent_home();
-                run.session_dir.owner.hand_messages(home, Handed { ticket, messages, has_more })?;
-                run.wake_sandbox();
-            }
-            Ok(is_answer)
-        };
-        let was_handed = (was_given || is_last) && self.with_journal(hand_over).await?;
-        self.observe(Event::Collected(Collected { was_given, was_handed, has_interrupt }));
-        Ok(())
     }
 
     /// Uploads the journal, and returns when a majority of the nodes has all of it.

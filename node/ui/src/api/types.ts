@@ -2395,6 +2395,7 @@ export interface TaskReport {
   setup?: SetupReport;
   setup_edits: string[];
   setup_failure: string[];
+  steps: string[];
   was_blocked: boolean;
   withheld_from_start: number;
 }
