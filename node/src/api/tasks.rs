@@ -81,12 +81,14 @@ impl Api {
         request: v1::StartTaskRequest,
     ) -> Result<v1::StartTaskResponse, ApiError> {
         let launch = Box::pin(async {
+            let project: ProjectName = id::parse("project", &request.project)?;
+            self.raft.read(|state| caller.require_permission(state, Some(&project)))?;
             let mut launch = stratavore_launch::first_run(request.clone()).map_err(rejected)?;
             let notes = match &request.retry_of {
-                Some(earlier) => self.inherit(&caller, earlier, &mut launch).await?,
+                Some(earlier) => self.inherit(&caller, &project, earlier, &mut launch).await?,
                 None => Vec::new(),
             };
-            self.raft.read(|state| self.add_defaults(state, &caller, &request, &mut launch))?;
+            self.raft.read(|state| self.add_defaults(state, &caller, &project, &request, &mut launch))?;
             let mut response = self.launch_runners(caller.clone(), launch).await?;
             response.notes.splice(..0, notes);
             Ok(response)
@@ -98,14 +100,12 @@ impl Api {
     async fn inherit(
         &self,
         caller: &Authorized<Operate>,
+        project: &ProjectName,
         earlier: &str,
         launch: &mut LaunchRunnersRequest,
     ) -> Result<Vec<String>, ApiError> {
-        let project: ProjectName = id::parse("project", &launch.project)?;
-        let inheritance = self.raft.read(|state| {
-            caller.require_permission(state, Some(&project))?;
-            Inheritance::read(state, (caller.actor(), &project), earlier)
-        })?;
+        let inheritance =
+            self.raft.read(|state| Inheritance::read(state, (caller.actor(), project), earlier))?;
         let notes = inheritance.notes.clone();
         if let Some(FirstFiles { session, origin, is_fork }) = inheritance.add_to(launch) {
             // A fork also has a conversation, and the files of its later turns.
@@ -151,12 +151,11 @@ impl Api {
         &self,
         state: &State,
         caller: &Authorized<Operate>,
+        project: &ProjectName,
         request: &v1::StartTaskRequest,
         launch: &mut LaunchRunnersRequest,
     ) -> Result<(), Rejected> {
-        let project: ProjectName = id::parse("project", &request.project)?;
-        caller.require_permission(state, Some(&project))?;
-        let requester = Requester { person: caller.actor(), project: &project, channel: Channel::Api };
+        let requester = Requester { person: caller.actor(), project, channel: Channel::Api };
         let choices =
             requester.add_task_defaults(state, self.cluster_isolation(), launch, request.unattended)?;
         if request.chat_if_unchecked && !stratavore_launch::needs_an_end(&choices) {
