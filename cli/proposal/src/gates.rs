@@ -1,6 +1,6 @@
 //! A *gate* is a part of CI that can fail a pull request: a test suite, a lint or a build. This gives each an identity and a name.
 
-use crate::ci::Job;
+use crate::ci::{Job, pre_commit_ci};
 use crate::effects::{Effects, Kind, kind_of_name};
 use crate::pattern::{file_name, mentions};
 use crate::render::{excerpt, is_unprintable};
@@ -10,6 +10,8 @@ const COMMAND_CHARS_MAX: usize = 120;
 const GATES_MAX: usize = 60;
 /// Begins the identity of a gate that is a whole job.
 pub(crate) const WHOLE_JOB: &str = "all of job ";
+/// Begins the identity of a job's tests on a further database.
+pub(crate) const ON_DATABASE: &str = "tests with ";
 /// Words in the names of gates, beside those of lints.
 const INSPECTIONS: &str = "audit codeql semgrep typos spell* codespell cspell mypy pyright";
 const TEST_WORDS: &str = "test tests pytest unittest jest vitest mocha rspec phpunit";
@@ -50,6 +52,7 @@ pub(crate) fn split_command(command: &str) -> (&str, &str) {
 pub(crate) fn suite_names(file: &str, job: Option<&str>, command: &str) -> [String; 3] {
     let label = match job {
         Some(job) => format!("{}, job {job}", file_name(file)),
+        None if file == pre_commit_ci::FILE => "the hooks of pre-commit.ci".into(),
         None => format!("the tests of {file}"),
     };
     let (dir, run) = split_command(command);
@@ -87,6 +90,12 @@ impl Gate {
             suite,
             is_test: true,
         }
+    }
+
+    /// The versions of hooks do not count, because the service updates them every week.
+    pub(crate) fn of_hooks(ids: &[&str]) -> Self {
+        let command = one_line(&format!("hooks {}", ids.join(" ")));
+        Self { command, is_test: false, ..Self::of_file(pre_commit_ci::FILE, "") }
     }
 
     /// The only tests of a job have its name.

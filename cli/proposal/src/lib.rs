@@ -237,6 +237,11 @@ impl Proposal {
             proposal.not_run.entry(gate.suite.clone()).or_insert(reason);
             gates.push(gate);
         }
+        if let Some(gate) = ci::pre_commit_ci::gate(tree, &gates) {
+            proposal.not_run.insert(gate.suite.clone(), Reason::OtherSystem);
+            proposal.ci_files.push(gate.file.clone());
+            gates.push(gate);
+        }
         proposal.gates = gates::bounded(gates);
         proposal
     }

@@ -46,6 +46,8 @@ pub enum Reason {
     Redundant,
     #[error("only one environment of a matrix is used")]
     OtherEnvironment,
+    #[error("no check runs them with that database")]
+    OtherDatabase,
     #[error("would overwrite what another job has set up")]
     Conflict,
     #[error("is not a shell script")]

@@ -244,7 +244,8 @@ impl<'a> Editor<'a> {
     fn accounts_for(&self, gate: &Gate) -> bool {
         let names = gates::suite_names(&gate.file, gate.job.as_deref(), &gate.command);
         // A job's name stands only for its tests.
-        let is_its_name = |name: &&String| **name == gate.suite || (gate.is_test && names.contains(name));
+        let is_main_test = gate.is_test && !gate.command.starts_with(gates::ON_DATABASE);
+        let is_its_name = |name: &&String| **name == gate.suite || (is_main_test && names.contains(name));
         let is_named = |name: &String| {
             !Suite { name: name.clone(), command: None, is_test: true }.checks_in(self.checks).is_empty()
         };

@@ -107,8 +107,9 @@ impl Reader<'_> {
             let job = Job { name: name.clone(), ..base.clone() };
             let matrix = resolve(&definition["strategy"]["matrix"], &context);
             for row in matrix::rows(self.tree, &job, &matrix, definition, self.pins) {
+                let of_row = matrix::job_of_row(&job, &matrix, &row);
                 context["matrix"] = row;
-                if let Err(reason) = self.job(job.clone(), workflow, definition, &context) {
+                if let Err(reason) = self.job(of_row, workflow, definition, &context) {
                     job.omit_unread(self.tree, reason);
                 }
             }
@@ -182,7 +183,7 @@ impl Reader<'_> {
                 .map(|(key, value)| (key, value.clone())),
         );
         self.steps(&mut job, &definition["steps"], &defaults, &context);
-        matrix::drop_unused_services(&mut job, &definition["strategy"]["matrix"], &context["matrix"]);
+        matrix::drop_unused_services(&mut job);
         self.jobs.push(job);
         Ok(())
     }

@@ -35,9 +35,10 @@ pub(super) fn jobs(tree: &Tree<'_>, pins: &Pins) -> Vec<Job> {
         let blocks = items(&definition["parallel"]["matrix"]).iter().take(32);
         let matrix = json!({"include": Vec::from_iter(blocks.flat_map(|block| matrix::rows(tree, &base, block, &definition, pins)))});
         for row in matrix::rows(tree, &base, &matrix, &definition, pins) {
-            match job(tree, base.clone(), &pipeline, &definition, &row) {
+            let of_row = matrix::job_of_row(&base, &definition["parallel"], &row);
+            match job(tree, of_row, &pipeline, &definition, &row) {
                 Ok(mut job) => {
-                    matrix::drop_unused_services(&mut job, &definition["parallel"], &row);
+                    matrix::drop_unused_services(&mut job);
                     all.push((position, job));
                 }
                 Err(reason) => base.omit_unread(tree, reason),

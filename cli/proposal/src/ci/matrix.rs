@@ -165,11 +165,17 @@ fn omit_other_databases(tree: &Tree<'_>, job: &Job, matrix: &Value, rows: &[Valu
     }
 }
 
+/// The job for one row. It keeps the databases of a calling workflow's matrix.
+pub(super) fn job_of_row(job: &Job, matrix: &Value, row: &Value) -> Job {
+    let mut job = job.clone();
+    job.matrix_databases.extend(engines_in(matrix));
+    job.row_databases.extend(engines_in(row));
+    job
+}
+
 /// Drops the databases that only other rows use.
-pub(super) fn drop_unused_services(job: &mut Job, matrix: &Value, row: &Value) {
-    let all = engines_in(matrix);
-    let used = engines_in(row);
-    job.services.retain(|service| {
-        services::engine(&service.image).is_none_or(|engine| used.contains(&engine) || !all.contains(&engine))
-    });
+pub(super) fn drop_unused_services(job: &mut Job) {
+    let unused = &job.matrix_databases - &job.row_databases;
+    job.services
+        .retain(|service| services::engine(&service.image).is_none_or(|engine| !unused.contains(engine)));
 }

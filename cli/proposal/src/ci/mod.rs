@@ -6,8 +6,9 @@ mod github;
 mod gitlab;
 mod gitlab_rules;
 mod matrix;
+pub(crate) mod pre_commit_ci;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use stratavore_settings::project::Tool;
@@ -47,6 +48,9 @@ pub(crate) struct Job {
     /// Each step, or why it cannot be translated.
     pub(crate) steps: Vec<Result<Step, Reason>>,
     pub(crate) services: Vec<Service>,
+    /// The databases that its row of a matrix names, and those of all rows.
+    pub(crate) row_databases: BTreeSet<&'static str>,
+    pub(crate) matrix_databases: BTreeSet<&'static str>,
     pub(crate) tools: Pins,
     /// The versions of package managers and similar programs.
     pub(crate) helpers: BTreeMap<String, String>,

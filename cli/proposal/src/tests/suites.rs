@@ -26,6 +26,56 @@ fn every_suite_of_ci_runs_or_is_listed() {
 }
 
 #[test]
+fn the_same_tests_with_another_database_are_listed() {
+    let listed = |files: Files<'_>| Vec::from_iter(of(files).not_run.into_keys()).join("; ");
+    let tests = "steps: [{run: pytest, env: {DB: '${{ matrix.db }}'}}]";
+    let matrix = |axes: &str| job(&format!("strategy: {{matrix: {{{axes}}}}}, {tests}"));
+    let with = |name: &str, database: &str| format!("ci.yml, job {name} (tests with {database})");
+    let other_job = |image: &str| format!("  other: {{services: {{db: {image}}}, steps: [{{run: pytest}}]}}");
+    for (ci, expected) in [
+        (
+            matrix("db: [sqlite], include: [{db: postgresql}, {db: mariadb}]"),
+            [with("test", "mariadb"), with("test", "postgres")].join("; "),
+        ),
+        (matrix("db: [mysql, postgres]"), with("test", "mysql")),
+        (matrix("db: ['postgres:15', 'postgres:16']"), String::new()),
+        (matrix("python: ['3.12', '3.13']"), String::new()),
+        (matrix("db: [mysql, postgres]").replace("pytest", "ruff check ."), String::new()),
+        (job("steps: [{run: pytest}]") + &other_job("postgres"), with("other", "postgres")),
+        (job("services: {db: postgres}, steps: [{run: pytest}]") + &other_job("postgres"), String::new()),
+    ] {
+        assert_eq!(listed(&[(WORKFLOW, &ci)]), expected, "{ci}");
+    }
+    let caller = job("strategy: {matrix: {db: [sqlite, mysql]}}, uses: ./.github/workflows/tests.yml");
+    let called = "on: workflow_call\njobs: {unit: {steps: [{run: pytest}]}}";
+    assert_eq!(
+        listed(&[(WORKFLOW, &caller), (".github/workflows/tests.yml", called)]),
+        "tests.yml, job unit (tests with mysql)"
+    );
+    let gitlab = "test: {script: [pytest], parallel: {matrix: [{DB: [sqlite, mysql]}]}}";
+    assert_eq!(listed(&[(".gitlab-ci.yml", gitlab)]), ".gitlab-ci.yml, job test (tests with mysql)");
+}
+
+#[test]
+fn the_hooks_of_pre_commit_ci_are_listed_if_the_service_is_in_use() {
+    const HOOKS: &str = "repos: [{repo: a, rev: v1, hooks: [{id: typos}, {id: slow, stages: [manual]}]}]\n";
+    let badge = "[![status](https://results.pre-commit.ci/badge/a.svg)]";
+    for (more, readme, step, is_listed) in [
+        ("", "", "npm test", false),
+        ("ci: {autofix_prs: false}", "", "npm test", true),
+        ("", badge, "npm test", true),
+        ("ci: {skip: [typos]}", "", "npm test", false),
+        ("default_stages: [pre-push]", badge, "npm test", false),
+        ("", badge, "pre-commit run --all-files", false),
+    ] {
+        let (hooks, ci) = (format!("{HOOKS}{more}"), workflow(&["npm test", step]));
+        let files = [PACKAGE, (".pre-commit-config.yaml", &hooks), ("README.md", readme), (WORKFLOW, &ci)];
+        let has_entry = of(&files).not_run.contains_key("the hooks of pre-commit.ci");
+        assert_eq!(has_entry, is_listed, "{more} {readme} {step}");
+    }
+}
+
+#[test]
 fn every_other_gate_of_ci_runs_or_is_listed() {
     for (steps, expected) in [
         ("{run: npx eslint .}", ""),

@@ -42,6 +42,29 @@ fn assert_updates(file: &str, files: Files<'_>, expected: &[&str]) -> String {
 }
 
 #[test]
+fn a_further_database_and_a_new_hook_are_noticed() {
+    let matrix =
+        |all: &str| job(&format!("strategy: {{matrix: {{db: [{all}]}}}}, steps: [{{run: npm test}}]"));
+    let (one, two) = (matrix("sqlite"), matrix("sqlite, mysql"));
+    let file = with_ci(&one).update("").unwrap().text;
+    let file =
+        assert_updates(&file, &[PACKAGE, (WORKFLOW, &two)], &["suite: ci.yml, job test (tests with mysql)"]);
+    assert_updates(&file, &[PACKAGE, (WORKFLOW, &one)], &["!suite:", "- npm test"]);
+
+    let (path, hooks) =
+        (".pre-commit-config.yaml", "ci: {}\nrepos: [{repo: a, rev: v1, hooks: [{id: typos}]}]");
+    let file = of(&[PACKAGE, (path, hooks)]).update("").unwrap().text;
+    assert_eq!(differences(&file, &[PACKAGE, (path, &hooks.replace("v1", "v2"))]), "");
+    let more = hooks.replace("{id: typos}", "{id: typos}, {id: actionlint}");
+    assert_updates(
+        &file,
+        &[PACKAGE, (path, &more)],
+        &["suite: the hooks of pre-commit.ci", "yaml has changed"],
+    );
+    assert_updates(&file, &[PACKAGE], &["!suite:"]);
+}
+
+#[test]
 fn only_a_change_of_gates_or_versions_makes_a_file_outdated() {
     let file = with_ci(CI).update("").unwrap().text;
     let edited = |old, new| CI.replace(old, new);

@@ -3,6 +3,7 @@
 mod branches;
 pub(crate) mod browsers;
 mod classify;
+mod databases;
 mod plan;
 mod reader;
 mod rewrite;
@@ -82,8 +83,13 @@ pub(crate) fn add_jobs(proposal: &mut Proposal, tree: &Tree<'_>, jobs: &[Job]) -
     // Another row of the same matrix may have been taken.
     rejected.retain(|(label, _)| taken.iter().all(|plan| plan.job.label() != *label));
     rejected.into_iter().flat_map(|(_, lost)| lost).for_each(|(gate, reason)| tree.lose_gate(gate, reason));
-    for (plan, reason) in skipped {
-        lose_lints(tree, &plan, &taken, &reason);
+    for (plan, reason) in &skipped {
+        lose_lints(tree, plan, &taken, reason);
+    }
+    // A skipped job with tests of its own is listed as a whole.
+    let repeating = skipped.iter().map(|(plan, _)| plan).filter(|plan| !has_other_tests(plan, &taken));
+    for plan in taken.iter().filter(|plan| is_gate(plan.job)).chain(repeating) {
+        databases::lose_others(tree, plan, &taken);
     }
     let of_jobs = taken
         .iter()
