@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use stratavore_forge::{NewPullRequest, Place, StatusState, ThreadId, Update, Upload, WRITE_TIMEOUT, text};
+use stratavore_forge::{NewPullRequest, Place, StatusState, ThreadId, Update, Upload, text};
 use stratavore_journal::publishing::Image;
 use stratavore_model::forge::ContributionState;
 
@@ -16,8 +16,10 @@ use crate::messages::{self, for_forge, paragraphs};
 
 /// A leader begins a write within this time of its claim, or not at all.
 pub(crate) const BEGIN_MS: u64 = 5_000;
+/// A leader gives a write up once its claim is this old. It renews the claim while it waits for the forge.
+pub(crate) const HOLD_MS: u64 = 20_000;
 /// After this long, a write that has not appeared never will. A forge may finish one after its client has given up.
-const SETTLE_MS: u64 = BEGIN_MS + 3 * WRITE_TIMEOUT.as_secs() * 1000;
+const SETTLE_MS: u64 = HOLD_MS + 30_000;
 const IMAGES_MAX: usize = 4;
 const STATUS: &str = "status";
 pub(crate) const DESCRIPTION: &str = "description";

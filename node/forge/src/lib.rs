@@ -41,8 +41,10 @@ const EDIT_MARGIN: Time = 2;
 pub type Result<T> = std::result::Result<T, Error>;
 pub type Call<'a, T> = BoxFuture<'a, Result<T>>;
 
-/// A write is given up this long after its call, including any wait for its turn.
-pub const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
+/// A write is given up this long after its call. A forge may then cancel it, so a slow one would never finish in less.
+const WRITE_TIMEOUT: Duration = Duration::from_mins(5);
+/// A write is also given up if its process stands still for this long.
+pub const STALL_MAX: Duration = Duration::from_secs(15);
 
 /// Each text is a sentence for a person, without a token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -53,6 +55,9 @@ pub enum Error {
     /// Nothing was done.
     #[error("the forge's rate limit is reached")]
     Limited { wait: Duration },
+    /// Nothing was done.
+    #[error("the forge is slow, and has not finished an earlier write")]
+    Busy,
     /// No answer, or one that makes no sense. A write may have happened.
     #[error("{0}")]
     Unavailable(String),

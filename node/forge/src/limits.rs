@@ -10,7 +10,7 @@ use stratavore_settings::backoff::doubled;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::http::Answer;
-use crate::{Error, Kind, Result, WRITE_TIMEOUT};
+use crate::{Error, Kind, Result, STALL_MAX};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// These three are GitHub's rules for its secondary limits.
@@ -76,10 +76,7 @@ impl Limits {
 
     pub(crate) async fn turn(&self, creates: bool) -> Result<Turn<'_>> {
         self.check()?;
-        // A write that is sent with little time left would end with an unknown outcome.
-        let next_write = timeout(WRITE_TIMEOUT / 2, self.next_write.lock())
-            .await
-            .map_err(|_| Error::Limited { wait: WRITE_GAP })?;
+        let next_write = timeout(STALL_MAX / 2, self.next_write.lock()).await.map_err(|_| Error::Busy)?;
         if self.kind != Kind::GitHub {
             return Ok(Turn { next_write, gap: Duration::ZERO });
         }

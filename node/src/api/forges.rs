@@ -51,7 +51,7 @@ fn refusal(error: Error) -> Rejected {
             "give a valid token of the bot's account, or a GitHub App's private key with --app-id"
         }
         Error::Gone(_) => "check the project's --repo, and give the bot's account write access there",
-        Error::Limited { .. } => "try again later",
+        Error::Limited { .. } | Error::Busy => "try again later",
         Error::Unavailable(_) | Error::Failed(_) | Error::Refused(_) => {
             "check that the nodes reach the forge; --kind and --api-url say what and where it is"
         }

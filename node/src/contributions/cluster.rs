@@ -229,6 +229,10 @@ impl Cluster for ProjectCluster {
         self.term.now().0
     }
 
+    async fn pause(&self, duration: Duration) {
+        tokio::time::sleep(duration).await;
+    }
+
     fn setting(&self) -> Option<Setting> {
         self.term.raft.read(|state| crate::forges::setting(state, &self.project))
     }

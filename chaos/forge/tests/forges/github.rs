@@ -6,7 +6,7 @@ use aws_lc_rs::encoding::AsDer;
 use data_encoding::BASE64;
 use serde_json::json;
 use stratavore_forge::{
-    AddressRule, CiState, Error, Kind, Limitation, LogSource, Login, ThreadId, WRITE_TIMEOUT, connect,
+    AddressRule, CiState, Error, Kind, Limitation, LogSource, Login, STALL_MAX, ThreadId, connect,
 };
 use stratavore_test_forge::Reply;
 
@@ -160,22 +160,20 @@ async fn only_a_server_with_limits_gets_at_most_500_creations_an_hour() {
 }
 
 #[tokio::test]
-async fn no_write_is_sent_or_awaited_after_its_time() {
-    let Setup { forge, client, .. } = &Setup::new(Kind::GitHub);
+async fn a_slow_write_is_awaited_and_none_is_sent_late() {
+    let Setup { forge, repo, client } = &Setup::new(Kind::GitHub);
+    let issue = ThreadId::issue(repo.open_issue("writer", "title", ""));
     let (sent, received) = std::sync::mpsc::sync_channel(3);
     forge.intercept(move |request| {
         sent.send(request.value()["body"].clone()).unwrap();
-        std::thread::sleep(WRITE_TIMEOUT * 4);
+        std::thread::sleep(STALL_MAX + Duration::from_secs(1));
         None
     });
-    let frozen = client.comment(ThreadId::issue(1), "frozen");
-    let outcomes = tokio::join!(
-        client.comment(ThreadId::issue(1), "unanswered"),
-        client.comment(ThreadId::issue(1), "queued")
-    );
-    assert!(matches!(outcomes, (Err(Error::Unavailable(_)), Err(Error::Limited { .. }))), "{outcomes:?}");
+    let frozen = client.comment(issue, "frozen");
+    let outcomes = tokio::join!(client.comment(issue, "slow"), client.comment(issue, "queued"));
+    assert!(matches!(outcomes, (Ok(_), Err(Error::Busy))), "{outcomes:?}");
     assert_fails!(frozen, Unavailable(_));
-    assert_eq!(received.try_iter().collect::<Vec<_>>(), ["unanswered"]);
+    assert_eq!(received.try_iter().collect::<Vec<_>>(), ["slow"]);
 }
 
 #[tokio::test]

@@ -217,6 +217,10 @@ impl Cluster for Leader {
         self.world.now_ms()
     }
 
+    async fn pause(&self, duration: std::time::Duration) {
+        self.world.executor.sleep(duration).await;
+    }
+
     fn setting(&self) -> Option<Setting> {
         Some(self.project().setting)
     }

@@ -210,3 +210,24 @@ fn g3_reviews_replies_images_and_signed_rewrites_happen_once_without_their_answe
     );
     farm.forge.intercept(|_| None);
 }
+
+/// The forge takes longer than a claim holds without a renewal.
+#[test]
+fn g3_a_slow_forge_gets_the_time_to_open_a_pull_request() {
+    let farm = super::farm(Kind::GitHub);
+    let opens = |method: &str, path: &str| method == "POST" && path.ends_with("/pulls");
+    farm.forge.intercept(move |request| {
+        if opens(&request.method, &request.path) {
+            std::thread::sleep(std::time::Duration::from_secs(25));
+        }
+        None
+    });
+    let (_, name) = farm.assign("a change", "run: touch new");
+    eventually_true("the pull request", TIMEOUT, || {
+        let shown = json!(farm.pulls()).to_string();
+        assert!(!shown.contains("the forge"), "{shown}");
+        shown.contains("/pull/")
+    });
+    farm.await_ready(&name);
+    assert_eq!(farm.forge.requests().iter().filter(|sent| opens(&sent.method, &sent.path)).count(), 1);
+}

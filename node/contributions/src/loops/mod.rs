@@ -57,6 +57,7 @@ pub type Result<T> = std::result::Result<T, Failure>;
 /// What the loops need of the cluster, for one project.
 pub trait Cluster: Sync {
     fn now_ms(&self) -> u64;
+    fn pause(&self, duration: Duration) -> impl Future<Output = ()> + Send;
     /// `None` once the project is disconnected.
     fn setting(&self) -> Option<Setting>;
     fn contributions(&self) -> Vec<Arc<Contribution>>;

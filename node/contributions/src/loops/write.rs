@@ -2,6 +2,9 @@
 //! deposed leader cannot write, and its successor knows how long a write of its may still be under way.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
+use std::time::Duration;
 
 use data_encoding::BASE64;
 use stratavore_forge::{CiState, Error, ThreadId, Update, Upload};
@@ -11,9 +14,10 @@ use super::{Cluster, Failure, Project, Result, Retries};
 use crate::ci::{CiReading, Class};
 use crate::contribution::Contribution;
 use crate::marker::{self, Memo, digest, marker, splice};
-use crate::outbox::{BEGIN_MS, Comment, DESCRIPTION, Placement, Receipt, Screenshot, Write};
+use crate::outbox::{BEGIN_MS, Comment, DESCRIPTION, HOLD_MS, Placement, Receipt, Screenshot, Write};
 
 const FAILURES_MAX: u32 = 3;
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub struct WriteLoop {
@@ -113,11 +117,13 @@ async fn perform(
     let claimed_at = project.cluster.now_ms();
     project.update(&contribution.id, |row| row.notes.outbox.claim(key, claimed_at)).await?;
     let result = match project.cluster.now_ms().abs_diff(claimed_at) < BEGIN_MS {
-        true => send(project, contribution, write).await,
+        true => send_while_claimed(project, contribution, write, key, claimed_at).await,
         false => Err(Failure::Transient("the cluster is slow".into())),
     };
     let is_over = match &result {
-        Err(Failure::Transient(_) | Failure::Forge(Error::Login(_) | Error::Limited { .. })) => true,
+        Err(
+            Failure::Transient(_) | Failure::Forge(Error::Login(_) | Error::Limited { .. } | Error::Busy),
+        ) => true,
         // The forge itself has answered, so the next search finds whatever it has stored.
         Err(Failure::Forge(Error::Failed(_))) => write.has_fallback(),
         _ => false,
@@ -126,6 +132,42 @@ async fn perform(
         project.update(&contribution.id, |row| row.notes.outbox.release(Some(key))).await?;
     }
     result
+}
+
+/// Renews the claim for as long as the forge takes, and gives the write up if it cannot.
+async fn send_while_claimed(
+    project: &Project<'_, impl Cluster>,
+    contribution: &Contribution,
+    write: &Write,
+    key: &str,
+    claimed_at: u64,
+) -> Result<Receipt> {
+    let (cluster, claimed_at) = (project.cluster, AtomicU64::new(claimed_at));
+    let mut renewals = Box::pin(async {
+        loop {
+            cluster.pause(RENEWAL_INTERVAL).await;
+            let now_ms = cluster.now_ms();
+            if project.update(&contribution.id, |row| row.notes.outbox.claim(key, now_ms)).await.is_ok() {
+                claimed_at.store(now_ms, Ordering::Relaxed);
+            }
+        }
+    });
+    let mut sending = Box::pin(send(project, contribution, write));
+    std::future::poll_fn(|context| {
+        if cluster.now_ms().abs_diff(claimed_at.load(Ordering::Relaxed)) >= HOLD_MS {
+            // The write may have happened, so its claim stays.
+            return Poll::Ready(Err(Error::Unavailable(
+                "the cluster is too slow to wait for the forge".into(),
+            )
+            .into()));
+        }
+        let sent = sending.as_mut().poll(context);
+        if sent.is_pending() {
+            let _: Poll<()> = renewals.as_mut().poll(context);
+        }
+        sent
+    })
+    .await
 }
 
 async fn find(
@@ -172,12 +214,10 @@ async fn send(
                 forge.review(thread.number, commit, text, comments).await?
             }
             Placement::Reply(id) => {
-                let began_ms = project.cluster.now_ms();
                 let read = forge.thread(*thread).await?;
                 let first = read.line_comments().find(|(_, comment)| comment.review_thread == *id);
                 let (_, first) =
                     first.ok_or_else(|| Error::Gone("the review thread does not exist".into()))?;
-                check_in_time(project, began_ms)?;
                 forge.reply(thread.number, first, text).await?;
             }
         },
@@ -249,20 +289,12 @@ async fn start_ci(
     }
 }
 
-/// For a write that reads something after its claim.
-fn check_in_time(project: &Project<'_, impl Cluster>, began_ms: u64) -> Result<()> {
-    let is_in_time =
-        u128::from(project.cluster.now_ms().abs_diff(began_ms)) < stratavore_forge::WRITE_TIMEOUT.as_millis();
-    is_in_time.then_some(()).ok_or_else(|| Failure::Transient("reading before a write takes too long".into()))
-}
-
 async fn upload(
     project: &Project<'_, impl Cluster>,
     contribution: &Contribution,
     thread: ThreadId,
     wanted: &Screenshot,
 ) -> Result<Upload> {
-    let began_ms = project.cluster.now_ms();
     let image = project
         .cluster
         .images(contribution)
@@ -272,6 +304,5 @@ async fn upload(
     let content = image.and_then(|image| BASE64.decode(image.base64.as_bytes()).ok()).unwrap_or_default();
     let extension =
         image_extension(&content).ok_or_else(|| Error::Refused("the session has no such image".into()))?;
-    check_in_time(project, began_ms)?;
     Ok(project.forge.upload(thread, &format!("{}-{}.{extension}", wanted.name, wanted.id), &content).await?)
 }

@@ -7,6 +7,8 @@ mod pages;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::task::Poll;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use reqwest::multipart::{Form, Part};
@@ -14,6 +16,7 @@ use reqwest::{Client, Method};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use stratavore_outbound::AddressRule;
+use tokio::time::{Instant, timeout};
 use url::Url;
 
 use crate::address::{checked_api_url, is_repository};
@@ -21,7 +24,7 @@ use crate::app::{App, Purpose};
 use crate::http::{self, Answer, REDIRECTS};
 use crate::limits::Limits;
 use crate::wire::{Id, Repository};
-use crate::{Address, Call, Error, Kind, Login, Result, Time, WRITE_TIMEOUT};
+use crate::{Address, Call, Error, Kind, Login, Result, STALL_MAX, Time, WRITE_TIMEOUT};
 
 pub(crate) use calls::{Assigned, since};
 pub(crate) use pages::List;
@@ -31,6 +34,8 @@ pub(crate) enum Request<'a> {
     /// Only so many bytes at the end of the answer.
     GetEnd(usize),
     Send(Method, &'a Value),
+    /// Like `Send`, but the answer may take longer.
+    Write(Method, &'a Value),
     Attach {
         name: &'a str,
         content: &'a [u8],
@@ -137,11 +142,14 @@ impl Api {
                 Request::Get => cache::fetch(&self.cache, &url, begin(Method::GET)).await,
                 Request::GetEnd(bytes) => Answer::fetch_end(begin(Method::GET), *bytes).await,
                 Request::Send(method, body) => Answer::fetch(begin(method.clone()).json(body)).await,
+                Request::Write(method, body) => {
+                    Answer::fetch(begin(method.clone()).json(body).timeout(WRITE_TIMEOUT)).await
+                }
                 Request::Attach { name, content } => {
                     let field = if self.kind == Kind::GitLab { "file" } else { "attachment" };
                     let form =
                         Form::new().part(field, Part::bytes(content.to_vec()).file_name((*name).to_owned()));
-                    Answer::fetch(begin(Method::POST).multipart(form)).await
+                    Answer::fetch(begin(Method::POST).multipart(form).timeout(WRITE_TIMEOUT)).await
                 }
             }?;
             if answer.status >= 300 {
@@ -254,7 +262,7 @@ impl Api {
 
     pub(crate) async fn write(&self, method: Method, path: &str, body: Value) -> Result<Answer> {
         let _turn = self.limits.turn(method == Method::POST).await?;
-        self.ask(path, &Request::Send(method, &body)).await
+        self.ask(path, &Request::Write(method, &body)).await
     }
 
     pub(crate) async fn post(&self, path: &str, body: Value) -> Result<Answer> {
@@ -269,23 +277,27 @@ fn foreign_redirect(target: &Url) -> Error {
 
 /// Limits a whole call that writes, with the reads before its write.
 pub(crate) fn in_time<'a, T>(call: impl Future<Output = Result<T>> + Send + 'a) -> Call<'a, T> {
-    let deadline = tokio::time::Instant::now() + WRITE_TIMEOUT;
+    let began = Instant::now();
     let mut call = Box::pin(call);
     Box::pin(async move {
-        // The deadline comes first, so that a process that was frozen sends nothing when it wakes.
-        let guarded = std::future::poll_fn(|context| {
-            if tokio::time::Instant::now() < deadline {
+        let mut awake_at = began;
+        while began.elapsed() < WRITE_TIMEOUT {
+            // The clock comes first, so that a process that was frozen sends nothing when it wakes.
+            let guarded = std::future::poll_fn(|context| {
+                if awake_at.elapsed() >= STALL_MAX {
+                    return Poll::Ready(Err(Error::Unavailable(
+                        "this node has stood still during a write".into(),
+                    )));
+                }
+                awake_at = Instant::now();
                 call.as_mut().poll(context)
-            } else {
-                std::task::Poll::Pending
+            });
+            if let Ok(result) = timeout(Duration::from_secs(1), guarded).await {
+                return result;
             }
-        });
-        tokio::time::timeout_at(deadline, guarded).await.unwrap_or_else(|_| {
-            Err(Error::Unavailable(format!(
-                "the forge has not answered within {} seconds",
-                WRITE_TIMEOUT.as_secs()
-            )))
-        })
+        }
+        let minutes = WRITE_TIMEOUT.as_secs() / 60;
+        Err(Error::Unavailable(format!("the forge has not answered within {minutes} minutes")))
     })
 }
 
