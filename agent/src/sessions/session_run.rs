@@ -128,6 +128,7 @@ impl SessionRun {
                     has_request: start.kind != Kind::Command && !is_for_publishing,
                     is_for_publishing,
                     has_ended_before: plan.finished_with.is_some(),
+                    is_planning: plan.work.is_planning,
                     may_propose_steps: plan.work.may_propose_steps(),
                     has_evidence: plan.work.assessing.gathers_evidence,
                     reviewer: plan.work.assessing.reviewer.as_ref().map(|reviewer| reviewer.profile.clone()),

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stratavore_adapter::answer::{APPROVAL_MARK, Answer, report};
+use stratavore_adapter::answer::{APPROVAL_MARK, Answer, Answers, report};
 use stratavore_checkpoint::{Checkpoint, MergePlan, TaskRun, Tip};
-use stratavore_journal::change::{Warning, WarningKind};
+use stratavore_journal::change::{Event, Warning, WarningKind};
 use stratavore_journal::conversation::{self, Records, covers_turn};
 use stratavore_journal::handing_on::{Donor, HandedWarnings, Source};
 use stratavore_journal::{
@@ -243,8 +243,8 @@ impl Sessions {
         }
         let end = conversation::journal_ends(self, &scope).await?.into_iter().find(|end| end.epoch == epoch);
         let mut records = Records::until(self, &scope, end).await?;
-        let (mut first, mut last, mut root, mut answer, mut pinned, mut terms) =
-            (None, None, None, Answer::default(), None, None);
+        let (mut first, mut last, mut root, mut answers, mut pinned, mut terms) =
+            (None, None, None, Answers::default(), None, None);
         let mut earlier = BTreeSet::new();
         let mut inherited = Vec::new();
         let (mut approved_plan, mut earlier_steps) = (None, Vec::new());
@@ -252,9 +252,12 @@ impl Sessions {
         while let Some(record) = records.next(self).await? {
             warnings.see(&record);
             match record {
-                Record::Said { role, text } => answer.see(&role, &text),
+                Record::Begin(begin) => answers.begin_run(&begin.runner, begin.chat),
+                Record::Change(ref event) if let Event::Run(run) = &**event => answers.set_task(run.is_task),
+                Record::End { by_itself: true, .. } => answers.end_run(),
+                Record::Said { role, text } => answers.see(&role, &text),
                 Record::Message(message) if message.text.starts_with(APPROVAL_MARK) => {
-                    if let Some(plan) = answer.text() {
+                    if let Some(plan) = answers.newest().text() {
                         approved_plan = Some(report(plan, &[], PLAN_BYTES_MAX));
                         earlier_steps.clear();
                     }
@@ -292,7 +295,7 @@ impl Sessions {
             earlier,
             inherited,
             last,
-            answer,
+            answer: answers.in_order(),
             approved_plan,
             earlier_steps,
             pinned,

@@ -1,6 +1,9 @@
 //! Finds a session's *answer*: what the model has said last to a person's request. Its replies to Stratavore do not replace that.
 //! They can correct it, so people and successors get the *report*: the answer, followed by those later replies.
 
+mod unread;
+
+pub use self::unread::Answers;
 use crate::mail::{NOTICE_MARK, is_slash_command};
 
 /// Begins a message about failed checks. Rounds are counted by this line in the transcript, so the count is right wherever a resume
@@ -38,6 +41,7 @@ const RETRY_MARKS: (&str, &str) = ("Continue the task.", "End with your whole re
 /// Tells the model in a round what becomes of its reply.
 pub const REPLY_ADVICE: &str = "People read your reply below your earlier answer, but only what follows your last tool call. Say there what you have changed, and what in that answer no longer holds.";
 
+const LATER_MESSAGE_HEADING: &str = "After a later message:";
 const SEPARATOR: &str = "\n\n";
 const CUT_NOTE: &str = " [… cut; the transcript has the rest …] ";
 /// A part of a report says too little in less room than this.
@@ -199,7 +203,7 @@ impl Answer {
         if is_own || is_slash_command(text) || text.trim_end().ends_with(RETRY_MARKS.1) {
             self.see_message(text);
         } else {
-            self.keep_answer("After a later message:");
+            self.keep_answer(LATER_MESSAGE_HEADING);
         }
     }
 

@@ -57,7 +57,8 @@ pub(super) fn notice(history: &History, prompt: Option<&str>) -> String {
         format!("{NOTICE_MARK}The user has approved this plan. Keep to it, unless a later message says otherwise:\n{}", quoted(&plan))
     }));
     // A plan that waits for approval is the last answer, whatever the description of earlier work says.
-    let answer = history.answer.text().filter(|text| Some(*text) != history.approved_plan.as_deref());
+    let answer =
+        history.answers.newest().text().filter(|text| Some(*text) != history.approved_plan.as_deref());
     let description = history.change.description.as_deref().filter(|text| Some(*text) != answer);
     parts.extend(answer.map(|text| {
         format!(

@@ -1,6 +1,6 @@
 //! What a session's journals say, folded from their records.
 
-use stratavore_adapter::answer::{APPROVAL_MARK, Answer, REVIEW_MARK, ROUND_MARK};
+use stratavore_adapter::answer::{APPROVAL_MARK, Answer, Answers, REVIEW_MARK, ROUND_MARK};
 use stratavore_adapter::{Kind, Reader, TranscriptEntry};
 use stratavore_checkpoint::{Checkpoint, TestChanges};
 use stratavore_journal::assessment::{Assessment, Opinion};
@@ -24,7 +24,7 @@ pub struct History {
     pub turns: u32,
     /// The number of turns that ended in earlier runs.
     pub turns_before: u32,
-    pub answer: Answer,
+    pub answers: Answers,
     /// The plan that a person has approved last.
     pub approved_plan: Option<String>,
     /// The files that the session has begun with.
@@ -122,6 +122,8 @@ pub struct JournalFacts {
     pub summary: SessionSummary,
     pub(super) verdict: Verdict,
     pub(super) task: TaskReport,
+    /// The answer to the last message.
+    pub(super) answer: Answer,
     /// What its answer would propose as a plan.
     pub(super) plan_steps: Option<Result<Vec<String>, String>>,
     /// What a task shows as `missing`. Unlike a chat, it has no user whose own edits could be lost.
@@ -152,7 +154,7 @@ impl History {
             reader: Reader::new(kind),
             turns: 0,
             turns_before: 0,
-            answer: Answer::default(),
+            answers: Answers::default(),
             approved_plan: None,
             first_checkpoint: None,
             test_changes: TestChanges::default(),
@@ -212,6 +214,7 @@ impl History {
                     (self.verdict, self.rounds_used) = Default::default();
                 }
                 self.lost_work.take_if(|_| self.messages.missing.is_empty());
+                self.answers.begin_run(&begin.runner, begin.chat);
                 self.run.runner = begin.runner;
             }
             Record::Line { file, text, .. } => drop(self.read_line(&file, &text)),
@@ -239,6 +242,9 @@ impl History {
             Record::Ending(ending) => self.run.ending = Some(ending),
             Record::End { cut, by_itself } => {
                 (self.run.stopped_within_turn, self.run.exited_by_itself) = (Some(cut), by_itself);
+                if by_itself {
+                    self.answers.end_run();
+                }
                 self.note_interruption();
             }
             Record::FilesStored(are_stored) => self.run.are_files_stored = are_stored,
@@ -273,6 +279,7 @@ impl History {
                 self.test_changes = *changes;
             }
             Record::Change(event) => match *event {
+                Event::Run(run) => self.answers.set_task(run.is_task),
                 Event::Lost(what) => self.lost_work = Some(what),
                 Event::Merged(_) => self.unpublished_title = None,
                 _ => {}
@@ -315,7 +322,8 @@ impl History {
             self.interruptions.add_remark(message.about.clone());
         }
         if message.text.starts_with(APPROVAL_MARK) {
-            self.approved_plan = self.answer.text().map(String::from).or_else(|| self.approved_plan.take());
+            self.approved_plan =
+                self.answers.newest().text().map(String::from).or_else(|| self.approved_plan.take());
         }
         self.messages.add(message);
     }
@@ -345,7 +353,7 @@ impl History {
     fn read_line(&mut self, file: &str, text: &str) -> Vec<TranscriptEntry> {
         let entries = self.reader.read(file, text.as_bytes());
         self.steps += entries.iter().filter(|entry| entry.role != "note").count() as u64;
-        entries.iter().for_each(|entry| self.answer.see(&entry.role, &entry.text));
+        entries.iter().for_each(|entry| self.answers.see(&entry.role, &entry.text));
         if entries.iter().any(|entry| ["agent", "tool"].contains(&entry.role.as_str())) {
             self.change.see_model();
             self.discarded.clear();
@@ -447,7 +455,8 @@ impl History {
             summary,
             verdict: super::task_report::verdict_with_evidence(self),
             task: super::task_report::of_history(self),
-            plan_steps: self.answer.text().map(super::plan_steps::of_plan),
+            answer: self.answers.newest().clone(),
+            plan_steps: self.answers.newest().text().map(super::plan_steps::of_plan),
             earlier_failure: self.change.earlier_failure().cloned(),
             missing_in_task: self.lost_work.as_ref().unwrap_or(&self.messages.missing_for_good).clone(),
             finished_steps: self.reader.steps().count(),

@@ -1,6 +1,6 @@
 //! Puts together what the host knows of a task's run that has ended. The cluster decides the result from it.
 
-use stratavore_adapter::answer::fit;
+use stratavore_adapter::answer::{Answer, fit};
 use stratavore_adapter::failure::Cause;
 use stratavore_journal::Verdict;
 use stratavore_journal::assessment::{Assessment, Evidence, Opinion};
@@ -25,25 +25,43 @@ pub struct Expectations {
     /// The run only repeats the exit code of an earlier one.
     pub has_ended_before: bool,
     pub has_evidence: bool,
+    /// Its answer is a plan, which replaces the earlier one.
+    pub is_planning: bool,
     /// It plans work that is to be published.
     pub may_propose_steps: bool,
     /// The profile for its second opinion.
     pub reviewer: Option<String>,
 }
 
+fn with_answer(report: TaskReport, answer: &Answer) -> TaskReport {
+    let text = answer.text().unwrap_or_default();
+    TaskReport {
+        answer: text[..text.floor_char_boundary(ANSWER_BYTES_MAX)].into(),
+        answer_is_cut: text.len() > ANSWER_BYTES_MAX,
+        later_replies: fit(answer.later_replies().to_vec(), REPLIES_BYTES_MAX),
+        ..report
+    }
+}
+
+/// The cluster reads from the first answer whether a task without changes waits for a person. Only the newest can tell that.
+fn reported_answer(history: &History) -> Answer {
+    let all = history.answers.in_order();
+    let changed = history.newest_checkpoint.as_ref().map_or(0, |newest| newest.checkpoint.files_changed);
+    let may_ask = |answer: &Answer| answer.text().is_some_and(|text| text.contains(['?', '？', '؟']));
+    if changed <= history.test_changes.by_products && (may_ask(&all) || may_ask(history.answers.newest())) {
+        history.answers.newest_first()
+    } else {
+        all
+    }
+}
+
 /// The part that follows from the journal.
 pub(super) fn of_history(history: &History) -> TaskReport {
     let facts = history.reader.task_facts();
-    let answer = history.answer.text().unwrap_or_default();
     let location =
         history.newest_checkpoint.as_ref().and_then(|newest| newest.checkpoint.line.location.as_ref());
-    TaskReport {
-        answer: answer[..answer.floor_char_boundary(ANSWER_BYTES_MAX)].into(),
-        answer_is_cut: answer.len() > ANSWER_BYTES_MAX,
-        later_replies: fit(history.answer.later_replies().to_vec(), REPLIES_BYTES_MAX),
+    let report = TaskReport {
         was_blocked: facts.was_blocked(),
-        cause: None,
-        steps: Vec::new(),
         setup: history.setup.clone().map(|progress| Box::new(progress.into())),
         problem: facts.error,
         denied: facts.denied.into(),
@@ -66,7 +84,9 @@ pub(super) fn of_history(history: &History) -> TaskReport {
         setup_failure: history.verdict.setup_failure.clone(),
         assessment: current_assessment(history)
             .map(|found| found.clone().into_proto(history.reviews_sent).into()),
-    }
+        ..TaskReport::default()
+    };
+    with_answer(report, &reported_answer(history))
 }
 
 /// A session can forge its verdict, so the summaries of its tests come from the evidence where there is some (rule G8).
@@ -136,7 +156,7 @@ impl Expectations {
             Some(Ok(steps)) => (steps, None),
             None => (Vec::new(), None),
         };
-        TaskReport {
+        let report = TaskReport {
             cause: cause.map(|cause| cause.as_str().into()),
             problem: problem.or(bad_plan),
             steps,
@@ -145,6 +165,7 @@ impl Expectations {
                 .missing_assessment(journal)
                 .map(|missing| journal.task.assessment.clone().unwrap_or(missing)),
             ..journal.task.clone()
-        }
+        };
+        if self.is_planning { with_answer(report, &journal.answer) } else { report }
     }
 }

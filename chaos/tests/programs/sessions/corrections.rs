@@ -172,6 +172,20 @@ fn claude_code_goes_on_with_a_correction_after_a_failed_turn_and_the_task_still_
 }
 
 #[test]
+fn a_chat_is_idle_once_claude_code_has_answered_a_correction_after_a_failed_turn() {
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
+    farm.repository();
+    let name = launch(&farm, &["--isolation=process", "--chat"], &CLAUDE);
+    farm.say(&name, "run: echo began-$((1 + 1)) ;; wait: 20 ;; status: 402");
+    farm.request_with("began-2");
+    farm.say(&name, "say: Corrected.");
+    assert!(await_log(&farm, &name, "The turn before this one failed").contains("402"));
+    farm.await_session(&name, "idle", |session| {
+        session["state"] == "idle" && session["last_sentence"] == "Corrected."
+    });
+}
+
+#[test]
 fn ctrl_c_ends_the_call_of_a_task_which_goes_on() {
     let farm = SessionFarm::real_when_long(Plan::default(), 1);
     farm.repository();
@@ -223,5 +237,31 @@ fn a_message_stops_the_checks_and_the_evidence_and_costs_no_round() {
         assert!(session["checks"]["state"] == "passed" && session["checks"]["round"] == 0, "{session}");
         let log = await_log(&farm, &name, "the checks are stopped");
         assert!(!log.contains("did not end") && !log.contains("could not be tested"), "{log}");
+    }
+}
+
+#[test]
+fn a_message_during_the_checks_leaves_the_earlier_answer_in_the_report() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.repository();
+    let flags = ["--isolation=process", "--check", "rm ~/fast || sleep 1000"];
+    for (first, second, outcome, report) in [
+        (
+            "run: touch a ;; say: It works.",
+            "Renamed.",
+            "succeeded",
+            "It works.|After a later message:|Renamed.",
+        ),
+        ("say: Which one?", "Fine.", "succeeded", "Fine.|Before the last message:|Which one?"),
+        ("say: It is so.", "Why?", "needs_answer", "Why?|Before the last message:|It is so."),
+    ] {
+        let name = task(&farm, &flags, first);
+        await_log(&farm, &name, "checking: ");
+        let ran =
+            farm.cli(&["run", "-c", &name, "-o", "json", &format!("run: touch ~/fast ;; say: {second}")]);
+        let json: Value = serde_json::from_str(&ran.stdout).unwrap();
+        let later = json["later_replies"][0].as_str().unwrap_or_default().replace("\n\n", "|");
+        assert_eq!(format!("{}|{later}", text(&json, "answer")), report, "{ran}");
+        assert_eq!(farm.session(&name)["result"]["outcome"], outcome, "{ran}");
     }
 }

@@ -122,7 +122,7 @@ pub(super) fn plan_launch(start: &Start, host: &Host) -> Result<Launch> {
     }
     launch.env.push(("CLAUDE_CODE_EMIT_SESSION_STATE_EVENTS", "1".into()));
     // `dialogue` implements the protocol that is spoken over the pipes.
-    Ok(Launch { dialogue: Some(Box::new(StreamJsonDialogue::default())), message, ..launch })
+    Ok(Launch { dialogue: Some(Box::new(StreamJsonDialogue::new(start.mode))), message, ..launch })
 }
 
 /// Claude Code knows a slash command only at the beginning of its argument, so the briefing has to go with the instructions.

@@ -13,7 +13,7 @@ use crate::dialogue::{Dialogue, Effect, Part, Question};
 use crate::failure::Symptom;
 use crate::images::Image;
 use crate::transcript_text::{self, LenientJson, TranscriptEntry};
-use crate::{Activity, status};
+use crate::{Activity, Mode, status};
 
 #[derive(Default)]
 pub(super) struct StreamJsonDialogue {
@@ -21,7 +21,10 @@ pub(super) struct StreamJsonDialogue {
     /// the end of the work more reliably than the `result` line does. After a `result` line, a sub-agent (a helper that Claude
     /// Code has started) can still deliver its findings and so begin another turn.
     awaits_idle_report: bool,
-    /// The first failure since Claude Code was ready. It goes on by itself with a correction, whose success must not hide that.
+    /// In a chat, the last reply says how things stand.
+    is_chat: bool,
+    /// The first failure since Claude Code was ready. It goes on by itself with a correction, whose success must not hide that a task
+    /// has failed.
     failure: Option<(Symptom, String)>,
     /// Why the next `result` line will report an error.
     symptom: Option<Symptom>,
@@ -38,6 +41,10 @@ pub(super) struct StreamJsonDialogue {
 const CORRECTION_CAPABILITIES: [&str; 2] = ["msg_lifecycle_v1", "interrupt_cancel_queued_v1"];
 
 impl StreamJsonDialogue {
+    pub(super) fn new(mode: Mode) -> Self {
+        Self { is_chat: mode == Mode::Chat, ..Self::default() }
+    }
+
     fn end_turn(&mut self) -> Vec<Effect> {
         match self.failure.take() {
             Some((symptom, error)) => vec![Effect::Diagnose(symptom), Effect::Ready(Some(error))],
@@ -54,6 +61,9 @@ impl StreamJsonDialogue {
             .map(|text| crate::login::with_cluster_advice(&text));
         let symptom = self.symptom.take().unwrap_or_default();
         let mut effects = Vec::from_iter(line["session_id"].as_identifier().map(Effect::SetConversationId));
+        if let Some((_, earlier)) = self.failure.take_if(|_| self.is_chat) {
+            effects.push(Effect::note(&format!("The turn before this one failed: {earlier}")));
+        }
         if let Some(error) = self.blocked.take().or(error) {
             self.failure.get_or_insert((symptom, error));
         }
@@ -255,21 +265,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn s11_the_turn_of_a_queued_correction_does_not_hide_a_failure() {
+    fn s11_the_turn_of_a_queued_correction_hides_no_failure_of_a_task_and_ends_that_of_a_chat() {
         let refusal = json!({"type": "assistant", "error": "authentication_failed", "apiErrorStatus": 401});
         let symptom = Symptom::from_claude(&refusal);
-        for (story, expected) in [
-            ("fails starts succeeds idle", Some("first")),
-            ("fails idle busy starts succeeds idle", Some("first")),
-            ("fails starts fails-again idle", Some("first")),
-            ("fails idle cancels", Some("first")),
-            ("succeeds starts fails idle", Some("first")),
-            ("succeeds starts succeeds idle", None),
+        for (mode, story, expected) in [
+            (Mode::Task, "fails starts succeeds idle", Some("first")),
+            (Mode::Task, "fails idle busy starts succeeds idle", Some("first")),
+            (Mode::Task, "fails starts fails-again idle", Some("first")),
+            (Mode::Task, "fails idle cancels", Some("first")),
+            (Mode::Task, "succeeds starts fails idle", Some("first")),
+            (Mode::Task, "succeeds starts succeeds idle", None),
+            (Mode::Chat, "fails starts succeeds idle", None),
+            (Mode::Chat, "fails idle busy starts succeeds idle", None),
+            (Mode::Chat, "fails starts fails-again idle", Some("second")),
+            (Mode::Chat, "fails idle cancels", Some("first")),
+            (Mode::Chat, "succeeds starts fails idle", Some("first")),
         ] {
             let mut dialogue = StreamJsonDialogue {
                 takes_corrections: true,
                 awaits_idle_report: true,
-                ..Default::default()
+                ..StreamJsonDialogue::new(mode)
             };
             dialogue.correct("id", "wrong file", &[]).unwrap();
             let uuid = dialogue.queued.keys().next().unwrap().clone();
@@ -278,13 +293,17 @@ mod tests {
             let result = |is_error, text| json!({"type": "result", "is_error": is_error, "result": text});
             let lines = story.split(' ').flat_map(|word| match word {
                 "fails" => vec![refusal.clone(), result(true, "first")],
-                "fails-again" => vec![result(true, "second")],
+                "fails-again" => vec![refusal.clone(), result(true, "second")],
                 "succeeds" => vec![result(false, "Done.")],
                 "starts" => vec![fate("started")],
                 "cancels" => vec![fate("cancelled")],
                 other => vec![state(other)],
             });
             let mut effects = Vec::from_iter(lines.flat_map(|line| dialogue.on_output(&line)));
+            let is_noted = effects
+                .iter()
+                .any(|effect| matches!(effect, Effect::Show(entry) if entry.text.ends_with("first")));
+            assert_eq!(is_noted, story.contains("fails") && expected != Some("first"), "{story}");
             effects.retain(|effect| matches!(effect, Effect::Diagnose(_) | Effect::Ready(_)));
             match (&effects[..], expected) {
                 ([Effect::Ready(None)], None) => {}
