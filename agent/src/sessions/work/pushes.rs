@@ -208,6 +208,12 @@ impl Branch<'_> {
             let mut merged = Vec::from_iter(commit.parents().into_iter().skip(1).chain(of_target));
             merged.dedup();
             merged.retain(|parent| !git.is_ancestor(parent, &copy) && !git.is_ancestor(parent, since));
+            // After a rebase. As a merge, the copy would hide its edit from `git log -p`, and a rebase would drop the commit.
+            if commit.parents().len() == 1
+                && let Some(moved_target) = merged.pop()
+            {
+                copy = self.merge_commit(&copy, &moved_target)?;
+            }
             if merged.is_empty() && tree == self.read_commit(&copy)?.tree() {
                 continue;
             }
@@ -219,6 +225,17 @@ impl Branch<'_> {
         }
         let base = has_conflicts.then(|| self.common(since, &head, tip)).transpose()?;
         Ok((copy, base))
+    }
+
+    /// A merge that has no edit of its own. `theirs` wins each conflict.
+    fn merge_commit(&self, ours: &str, theirs: &str) -> io::Result<String> {
+        let git = self.git;
+        let (tree, _) = self.apply_difference(&git.run("merge-base", &[ours, theirs])?, theirs, ours)?;
+        let mut message = format!("Merge commit '{theirs:.12}'");
+        if self.route == Route::Publish {
+            message = String::from_utf8_lossy(&self.with_trailers(message.as_bytes())?).into();
+        }
+        git.run_as(self.author(), "commit-tree -p", &[ours, "-p", theirs, "-m", &message, &tree])
     }
 
     /// The files of `onto` with the difference from `from` to `to`, and whether that was free of conflicts.
