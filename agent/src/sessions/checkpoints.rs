@@ -304,6 +304,7 @@ impl SessionRun {
             Box::pin(self.record_added_preview()).await?;
         }
         if reason == CheckpointReason::End && self.plan.work.is_task {
+            Box::pin(self.record_last_failure(&checkpoint)).await?;
             Box::pin(self.record_test_changes(checkpoint)).await?;
         }
         Ok(())

@@ -47,7 +47,7 @@ use super::repository::contents::{Commits, receive_contents};
 use super::repository::launch_settings::{LaunchSettings, unapplied_settings};
 use super::stored_setup::{Fallback, place_stored};
 use super::target::{has_ref, import_commits};
-use super::task_files::{end_base_trial, note_start, record_setup_edits, test_changes};
+use super::task_files::{end_base_trial, last_failure, note_start, record_setup_edits, test_changes};
 use super::terms::{read_terms, receive, settings};
 use super::used_registries::used_registries;
 use super::worker::{Confinement, Outcome, Workers};
@@ -162,6 +162,7 @@ jobs! {
     LONG_TIMEOUT note_start(tree: PathBuf) -> ();
     LONG_TIMEOUT note_plain_tree(vault: PathBuf, newest: Checkpoint, tree: PathBuf, home: PathBuf) -> ();
     LONG_TIMEOUT commit_first_files(vault: PathBuf, first: Checkpoint, tree: PathBuf) -> Option<String>;
+    LONG_TIMEOUT last_failure(tree: PathBuf, home: PathBuf) -> Option<super::work::last_failure::LastFailure>;
     LONG_TIMEOUT record_setup_edits(tree: PathBuf, home: PathBuf) -> ();
     LONG_TIMEOUT prepare_preview_tree(tree: PathBuf, base_commit: Option<String>) -> ();
     LONG_TIMEOUT prune(vault: PathBuf, keep: Vec<Checkpoint>) -> ();

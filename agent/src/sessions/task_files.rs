@@ -14,6 +14,8 @@ use tracing::warn;
 
 use super::owner::Access;
 use super::start_log::Progress;
+use super::terms::clean_verdict;
+use super::work::last_failure::{self, LastFailure};
 use super::work::{Git, base_trial, setup_edits};
 use super::{Error, Owner, SessionRun, run_blocking};
 
@@ -45,6 +47,11 @@ pub(super) fn note_start(tree: PathBuf) -> Result<(), Error> {
 pub(super) fn record_setup_edits(tree: PathBuf, home: PathBuf) -> Result<(), Error> {
     let recorded = setup_edits::record(SetupWatch { top: &tree, home: &home });
     recorded.map(drop).map_err(|error| Error::Failed(error.to_string()))
+}
+
+/// A job.
+pub(super) fn last_failure(tree: PathBuf, home: PathBuf) -> Result<Option<LastFailure>, Error> {
+    Ok(last_failure::read(&tree, &home))
 }
 
 impl SessionRun {
@@ -95,6 +102,28 @@ impl SessionRun {
         let run = Arc::clone(self);
         run_blocking(move || run.session_dir.owner.end_base_trial(run.work_tree().into())).await?;
         Ok(Some(lock))
+    }
+
+    /// Records the failed checks of a run that has ended while the model was to fix them.
+    pub(super) async fn record_last_failure(self: &Arc<Self>, last: &Checkpoint) -> Result<(), Error> {
+        if !self.plan.work.has_check_commands()
+            || self.with_journal(|_, journal| Ok(journal.verdict.is_final())).await?
+        {
+            return Ok(());
+        }
+        let failure = self.in_tree(Owner::last_failure).await.unwrap_or_else(|error| {
+            warn!(%error, "the last failure of the checks cannot be read");
+            None
+        });
+        let Some(LastFailure { verdict, is_current }) = failure else { return Ok(()) };
+        let verdict = clean_verdict(verdict, &self.secrets());
+        // A result without a tree is shown as outdated.
+        let tree = if is_current { last.tree.clone() } else { String::new() };
+        self.with_journal(move |_, journal| {
+            let checked = journal.checked(tree, verdict);
+            journal.append([Event::Checked(checked.into()).into()])
+        })
+        .await
     }
 
     /// Records what the session has done to the tests. If that cannot be found out, it is marked as if it had edited them.

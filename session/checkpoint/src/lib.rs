@@ -21,6 +21,7 @@
 mod as_committed;
 mod base;
 mod beside;
+mod caches;
 mod changed_texts;
 mod checkout;
 pub mod commit;
@@ -86,6 +87,7 @@ use serde::{Deserialize, Serialize};
 
 pub use base::{Base, BaseRule};
 pub use beside::{WORKSPACE_MARKER, place_worktrees, set_aside, worktree_label};
+pub use caches::{CACHE_NAMES, is_cache};
 pub use changed_texts::ChangedText;
 pub use checkout::Destination;
 pub use comparison::{Comparison, Sides};

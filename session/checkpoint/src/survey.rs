@@ -246,16 +246,19 @@ impl Region<'_> {
     }
 
     fn find_ignored<'a>(&self, names: impl Iterator<Item = &'a [u8]>) -> Result<HashSet<Vec<u8>>> {
+        let (caches, names): (Vec<_>, Vec<_>) = names.partition(|name| crate::is_cache(bytes_to_path(name)));
+        let mut ignored = HashSet::from_iter(caches.into_iter().map(<[u8]>::to_vec));
         // The leading `./` keeps git from reading a name that starts with a colon as pathspec magic.
-        let input = join_terminated(names.map(|name| [b"./", name].concat()), 0);
+        let input = join_terminated(names.into_iter().map(|name| [b"./", name].concat()), 0);
         if input.is_empty() {
-            return Ok(HashSet::new());
+            return Ok(ignored);
         }
         let output = self
             .git_query("check-ignore --no-index -z --stdin")
             .accept_exit_code(1)
             .run_with_input(&input)?;
-        Ok(split_at_nul(&output).filter_map(|name| name.get(2..)).map(<[u8]>::to_vec).collect())
+        ignored.extend(split_at_nul(&output).filter_map(|name| name.get(2..)).map(<[u8]>::to_vec));
+        Ok(ignored)
     }
 
     /// Returns the files that match the `carry` patterns, and their ancestor directories.
@@ -434,7 +437,8 @@ impl Survey {
         if tracked.is_empty() {
             // Treat every file that is not ignored as tracked. Listing them once is quicker than asking git about each file.
             let not_ignored = region.git_query("ls-files -zo --exclude-standard").run()?;
-            tracked.extend(split_at_nul(&not_ignored).map(|name| (name.to_vec(), None)));
+            let names = split_at_nul(&not_ignored).filter(|name| !crate::is_cache(bytes_to_path(name)));
+            tracked.extend(names.map(|name| (name.to_vec(), None)));
         }
         let mut tracked_dirs = HashSet::new();
         for name in tracked.keys() {

@@ -95,7 +95,7 @@ impl Steward<'_> {
             .transpose()?;
         let (fresh, review) = response.map(|response| (response.fresh, response.review)).unwrap_or_default();
         if !fresh.serves_as_checks {
-            self.reopen()?;
+            self.undo_early_commit()?;
         }
         Ok((fresh, review))
     }
@@ -115,6 +115,9 @@ impl Steward<'_> {
 
     /// Evidence is for exactly the commit that is published, as its hooks have left it.
     fn commit_early(&mut self) -> io::Result<()> {
+        if self.branch().is_some() {
+            self.note_index();
+        }
         let Some(branch) = self.branch() else { return Ok(()) };
         let git = branch.git;
         let files = || git.run("rev-parse HEAD^{tree}", &[]);
@@ -129,12 +132,22 @@ impl Steward<'_> {
 
     /// Undoes [`Self::reopen`] after a turn that has changed nothing, so that the evidence is still for the commit that is published.
     pub(super) fn restore_early_commit(&mut self, commit: String) {
+        self.note_index();
         let restored = Git(&self.start.tree).run("update-ref HEAD", &[&commit, &format!("{commit}^")]);
         self.early_commit = restored.is_ok().then_some(commit);
+        if let Some(commit) = &self.early_commit {
+            self.stage_commit(commit);
+        }
     }
 
     /// Makes the tree ready for another turn. The work and its correction then become one commit.
     pub(super) fn reopen(&mut self) -> io::Result<()> {
+        self.undo_early_commit()?;
+        self.restore_index();
+        Ok(())
+    }
+
+    fn undo_early_commit(&mut self) -> io::Result<()> {
         if let Some(commit) = self.early_commit.take() {
             // If a person has committed meanwhile, both commits stay.
             Git(&self.start.tree).run("update-ref HEAD", &[&format!("{commit}^"), &commit]).ok();

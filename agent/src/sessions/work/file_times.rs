@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -15,10 +16,18 @@ pub(super) struct Files<'a> {
 
 impl<'a> Files<'a> {
     pub(super) fn of(top: &'a Path) -> Self {
-        let paths = Git(top).paths("ls-files -zco --exclude-standard", &[]).unwrap_or_else(|_| walk(top));
+        let mut paths = Git(top).paths("ls-files -zco --exclude-standard", &[]).unwrap_or_else(|_| walk(top));
+        paths.retain(|path| !stratavore_checkpoint::is_cache(path));
         let mut files = Self { top, times: paths.into_iter().map(|path| (path, None)).collect() };
         files.take_changed();
         files
+    }
+
+    pub(super) fn digest(mut self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.times.sort();
+        self.times.hash(&mut hasher);
+        hasher.finish()
     }
 
     /// Whether any file was added, removed, or written with other content than git has for it.

@@ -16,6 +16,7 @@ mod file_times;
 mod git;
 mod guard;
 mod hooks;
+pub(super) mod last_failure;
 mod leftovers;
 mod lfs;
 mod live_checks;
@@ -39,6 +40,7 @@ mod setup_task;
 mod setup_trial;
 mod snapshot;
 mod stack;
+mod staging;
 mod statement;
 pub(super) mod strays;
 mod test_history;
@@ -147,6 +149,8 @@ pub struct Steward<'a> {
     rule_notes: Vec<String>,
     /// The commit that was made for an assessment, until the model goes on.
     early_commit: Option<String>,
+    /// Set while the index may have what was staged for that commit or for hooks.
+    own_index: Option<staging::OwnIndex>,
     /// The changed files in the current round of checks.
     changed: Option<BTreeSet<String>>,
     test_history: TestHistory,
@@ -202,6 +206,7 @@ impl<'a> Steward<'a> {
             statement_problem: None,
             rule_notes: Vec::new(),
             early_commit: None,
+            own_index: None,
             changed: None,
             test_history: work.test_history.clone(),
             unpublished: Publishing::default(),
@@ -260,6 +265,7 @@ impl<'a> Steward<'a> {
             say(&format!("git has no author for the model's own commits: {error}"));
         }
         self.ignore_statement();
+        self.ignore_caches();
         // A chat or an interrupted run may have left one.
         self.take_statement();
         self.report.statement.kind = None;
@@ -401,7 +407,7 @@ impl<'a> Steward<'a> {
         self.gather_work()?
             .or_else(|| self.unmerged_predecessors())
             .or_else(|| self.find_refusal())
-            .or_else(|| self.branch()?.try_hooks(&|| self.commit_message()))
+            .or_else(|| self.try_hooks())
             .map_or_else(|| self.check(round), |finding| Ok((vec![finding], None)))
     }
 

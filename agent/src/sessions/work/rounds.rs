@@ -83,7 +83,8 @@ impl Steward<'_> {
             }
             let may_go_on =
                 may_talk && !is_stuck && (review.is_none() || findings.iter().any(Finding::counts));
-            (verdict, message) = verdict::judge(&findings, verdict.round, if may_go_on { rounds } else { 0 });
+            let round = verdict.round;
+            (verdict, message) = verdict::judge(&findings, round, if may_go_on { rounds } else { 0 });
             if is_stuck {
                 verdict.problem += "; the last turn changed no file, and the failures stayed the same";
             }
@@ -106,6 +107,7 @@ impl Steward<'_> {
             }
             let early_commit = self.early_commit.clone();
             self.reopen()?;
+            self.keep_failure(&findings, round);
             let kind = self.report.statement.kind;
             feedback =
                 Some(Feedback { findings, files: self.fingerprint(), early_commit, kind, is_about_checks });

@@ -6,7 +6,7 @@ use std::io;
 use stratavore_adapter::answer::STRAYS_MARK;
 use stratavore_adapter::mail::quoted;
 use stratavore_adapter::{Kind, Task};
-use stratavore_checkpoint::Baseline;
+use stratavore_checkpoint::{Baseline, CACHE_NAMES};
 use stratavore_journal::publishing::STATEMENT_FILE;
 use stratavore_journal::{Verdict, commit_message};
 
@@ -67,6 +67,16 @@ impl Steward<'_> {
             && let Err(error) = Git(&self.start.tree).exclude([STATEMENT_FILE.to_owned()])
         {
             say(&format!("cannot make git ignore {STATEMENT_FILE}: {error}"));
+        }
+    }
+
+    /// Checkpoints leave caches out. This keeps them out of the model's own commits too.
+    pub(super) fn ignore_caches(&self) {
+        if (self.work.is_task || self.work.publishing.is_some())
+            && self.delivers_commit()
+            && let Err(error) = Git(&self.start.tree).exclude(CACHE_NAMES.map(String::from))
+        {
+            say(&format!("cannot make git ignore caches: {error}"));
         }
     }
 

@@ -42,6 +42,7 @@ mod publishing;
 mod pushes;
 mod reactions;
 mod requests;
+mod rounds;
 mod sequences;
 mod stacks;
 mod strangers;

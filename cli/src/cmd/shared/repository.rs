@@ -110,7 +110,7 @@ impl Repository {
         }
     }
 
-    /// The paths below `dir` that differ from HEAD or are untracked.
+    /// The paths below `dir` that differ from HEAD, or are untracked and no cache.
     pub(crate) fn uncommitted_paths(&self, dir: &Path) -> Result<Vec<String>> {
         let status = self.list_with_git(&[
             "--no-optional-locks",
@@ -123,7 +123,15 @@ impl Repository {
             "--",
             &dir.to_string_lossy(),
         ])?;
-        Ok(status.iter().filter_map(|line| line.get(3..)).map(String::from).collect())
+        let is_cache = |line: &str| {
+            line.strip_prefix("?? ").is_some_and(|path| stratavore_checkpoint::is_cache(Path::new(path)))
+        };
+        Ok(status
+            .iter()
+            .filter(|line| !is_cache(line))
+            .filter_map(|line| line.get(3..))
+            .map(String::from)
+            .collect())
     }
 
     /// The records that a git command with `-z` prints.

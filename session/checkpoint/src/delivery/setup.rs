@@ -200,7 +200,9 @@ fn read_uncommitted(
     let status = repository
         .query_without_filters("status --porcelain -z -uall --no-renames --ignore-submodules=all")
         .run()?;
-    let names = split_at_nul(&status).filter_map(|record| record.get(3..));
+    let is_cache =
+        |record: &[u8]| record.strip_prefix(b"?? ").is_some_and(|name| crate::is_cache(bytes_to_path(name)));
+    let names = split_at_nul(&status).filter(|record| !is_cache(record)).filter_map(|record| record.get(3..));
     let names = names.filter(|name| !name.ends_with(LAYER_MARKER.as_bytes()));
     let mut paths =
         Vec::from_iter(names.map(|name| ByteString(name.strip_suffix(b"/").unwrap_or(name).into())));

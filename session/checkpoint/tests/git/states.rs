@@ -94,6 +94,19 @@ fn submodules_and_nested_repositories() {
 }
 
 #[test]
+fn caches_count_as_ignored_unless_git_tracks_them() {
+    let mut world = World::new(SMALL);
+    world.sh(
+        "a",
+        "mkdir -p src/__pycache__ old/__pycache__; touch {src,old}/__pycache__/{a,b}.pyc .eslintcache",
+    );
+    world.sh("a", "git add old/__pycache__/a.pyc");
+    assert_eq!(world.take("a").checkpoint.unsaved, 0);
+    world.restore("b");
+    assert_eq!(world.sh("b", "find . -name '*.pyc' -o -name .eslintcache"), "./old/__pycache__/a.pyc");
+}
+
+#[test]
 fn left_out_files_are_listed_and_secrets_are_not_stored() {
     let mut world = World::new(SMALL);
     world.sh("a", r#"printf 'node_modules/\n.env*\nlocal/\n' >.gitignore; mkdir -p .git/info node_modules .GIT local/{x,y} dead
