@@ -234,8 +234,11 @@ impl Followed {
         }
         let read = cluster_reads::fetch_last_output(app, &self.session.runner, OUTPUT_LINES_READ);
         let output = view::session::sanitized(Box::pin(read).await.ok()?.as_bytes());
-        let output =
+        let mut output =
             Vec::from_iter(output.lines().map(str::trim).filter(|line| !line.is_empty()).map(String::from));
+        if !is_starting {
+            drop_earlier_rounds(&mut output);
+        }
         let mut lines = progress_lines(&self.output, &output);
         self.output = output;
         if lines.is_empty() && elapsed >= self.last_shown + HEARTBEAT {
@@ -258,6 +261,11 @@ async fn is_being_stored(app: &App, session: &Session) -> Result<bool> {
             .is_some_and(|runner| runner.outcome == "storing" || runner.ended_at_unix_ms == 0)
             || session::latest_report(&session::get(app, &session.id).await?).closed),
     }
+}
+
+/// The steps before the agent's last words are those of earlier checks.
+fn drop_earlier_rounds(output: &mut Vec<String>) {
+    output.drain(..output.iter().rposition(|line| !line.starts_with(OWN_PREFIX)).unwrap_or(0));
 }
 
 /// The host's newest steps between two looks at the output, and its last line. That is labelled, so that it is not mistaken for a step.
@@ -410,6 +418,14 @@ fn print_step(began: Instant, text: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_steps_of_earlier_checks_are_not_shown_late() {
+        let output = ["stratavore: the checks are stopped", "Done.", "stratavore: a", "stratavore: b"];
+        let mut output = Vec::from(output.map(String::from));
+        drop_earlier_rounds(&mut output);
+        assert_eq!(progress_lines(&[], &output), ["  a", "  still running; last output: b"]);
+    }
 
     #[test]
     fn output_is_labelled_so_that_it_does_not_look_like_a_step() {
