@@ -8,7 +8,10 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use super::git::{Git, output_of, text_of};
+use stratavore_checkpoint::LiveTree;
+
+use super::git::{Git, join, output_of, text_of};
+use super::setup_edits;
 
 /// In the private home. A trial locks it exclusively, and a checkpoint shared.
 pub(crate) const LOCK_FILE: &str = "base-trial.lock";
@@ -54,10 +57,31 @@ fn switch_to(git: Git<'_>, base: &str) -> io::Result<()> {
     snapshot("-c core.fsync=loose-object add -A", b"")?;
     let forced = output_of(&mut git.command("ls-files -zci --exclude-standard"), b"")?;
     snapshot("update-index -z --add --remove --stdin", &forced)?;
-    replace(&folder.join(WORK), &snapshot("-c core.fsync=loose-object write-tree", b"")?)?;
+    let work = snapshot("-c core.fsync=loose-object write-tree", b"")?;
+    let files = with_setup_edits(git, base, &work, &folder.join("base"))?;
+    replace(&folder.join(WORK), &work)?;
     fs::rename(&index, repository.join("index"))?;
     replace(&repository.join("HEAD"), &format!("{base}\n"))?;
-    check_out(git, base)
+    check_out(git, &files)
+}
+
+/// The files of `base` with the setup's edits from `work`, which the checks need on both sides. `index` is a scratch file.
+fn with_setup_edits(git: Git<'_>, base: &str, work: &str, index: &Path) -> io::Result<String> {
+    let live = LiveTree::read(git.0, &[]).map_err(io::Error::other)?;
+    let mut paths = live.as_ref().map(setup_edits::paths).unwrap_or_default();
+    // Such an edit was made to another version of the file.
+    for differing in git.paths("diff-tree -r -z --name-only", &[base, "HEAD"])? {
+        paths.remove(&differing);
+    }
+    if paths.is_empty() {
+        return Ok(base.into());
+    }
+    let run = |words: &str, input: &[u8]| {
+        text_of(git.command(words).env("GIT_INDEX_FILE", index).env("GIT_LITERAL_PATHSPECS", "1"), input)
+    };
+    run(&format!("read-tree {base}"), b"")?;
+    run(&format!("reset -q --pathspec-from-file=- --pathspec-file-nul {work}"), &join(&paths))?;
+    run("write-tree", b"")
 }
 
 /// Brings the session's files back, unless the tree has them. It can be repeated wherever it is interrupted.

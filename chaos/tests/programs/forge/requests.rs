@@ -160,6 +160,29 @@ fn a_requested_review_has_the_results_of_the_checks(kind: Kind) {
     assert!(body.contains(&format!("{head:.10}")) && body.contains("`sh check`: passed."), "{body}");
 }
 
+#[test]
+fn the_checks_of_a_review_have_the_setups_edits_on_both_sides() {
+    let settings = "project: {name: web}
+workspace: {setup: 'touch made; echo set >edited; rm removed'}
+checks: 'test -e made && grep -q set edited && test ! -e removed && test ! -e bad'
+";
+    let files = [(".stratavore.yaml", settings), ("edited", "first\n"), ("removed", "first\n")];
+    let farm =
+        ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::start(Kind::GitHub), &files);
+    farm.stub.teach("requests your review", &format!("{} ;; say: Read.", state(json!({"kind": "review"}))));
+    for (file, result) in [("good", "`: passed."), ("bad", "It passes without this pull request.")] {
+        farm.repo.commit("writer", file, "Add a file", &[(file, "new\n")]);
+        let theirs = farm.repo.open_pull("writer", file, "Add a file", "");
+        farm.repo.request_review("writer", theirs, "bot");
+        let body = eventually("the review", TIMEOUT, || {
+            let reviews = farm.repo.reviews_of("bot", theirs).into_iter().map(|(_, body)| body);
+            let mut all = reviews.chain(farm.comments_of_bot(theirs));
+            all.find(|body| body.contains("Read.")).ok_or_else(String::new)
+        });
+        assert!(body.contains(result), "{body}");
+    }
+}
+
 fn a_remark_becomes_a_rule_in_the_pull_request(kind: Kind) {
     let farm = farm(kind);
     let (_, name) = farm.assign("Add a file", "run: echo made >src/new");
