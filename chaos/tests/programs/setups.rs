@@ -3,7 +3,7 @@
 mod hosts;
 
 use serde_json::{Value, json};
-use stratavore_chaos::eventually::eventually;
+use stratavore_chaos::eventually::{eventually, eventually_true};
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::forge::ForgeFarm;
 use stratavore_chaos::rest::Rest;
@@ -99,11 +99,13 @@ fn one_run_sets_the_project_up_and_the_setup_follows_ci() {
     for script in ["true", "git switch -qc feature; git commit -qam lint"] {
         farm.laptop(script);
         let stale = run("run: touch new");
-        assert!(stale.stdout.contains("out of date"), "{stale}");
+        assert!(stale.stdout.contains("out of date") && stale.stdout.contains("stratavore init"), "{stale}");
         assert_eq!(setup_count(&api), 1, "{script}");
     }
     farm.laptop("git branch -M main");
-    run("run: touch new");
+    let noticed = run("run: touch new");
+    assert!(noticed.stdout.contains("web-setup-2 updates the setup"), "{noticed}");
+    assert!(!noticed.stdout.contains("stratavore init"), "{noticed}");
     let setup = await_setup(&api, "stored", "web-setup-2");
     assert!(text(&setup["stored"], "text").contains("sh lint.sh"), "{setup}");
     let linted = run("run: touch BAD").exits(10);
@@ -213,7 +215,7 @@ fn a_label_sets_the_project_up_and_the_file_is_offered_as_a_pull_request() {
     let mut files = FILES;
     files[0] = (ci_file, ci);
     let farm = ForgeFarm::start(start(), TestForge::start(Kind::Gitea), &files);
-    let (_, session) = farm.assign("Add a note", "run: touch note ;; say: Added.");
+    let (issue, session) = farm.assign("Add a note", "run: touch note ;; say: Added.");
     let pull = farm.await_ready(&session);
     assert!(pull.body.contains("unittest") && !pull.body.contains("No checks"), "{}", pull.body);
     assert_eq!(farm.repo.file(&pull.branch, ".stratavore.yaml"), None);
@@ -225,6 +227,9 @@ fn a_label_sets_the_project_up_and_the_file_is_offered_as_a_pull_request() {
 
     let offer = farm.await_ready("web-setup");
     assert!(farm.repo.file(&offer.branch, ".stratavore.yaml").unwrap().contains("unittest"));
+    farm.await_comment(issue, &format!("setup is proposed in #{}.", offer.number));
+    eventually_true("a reviewer", TIMEOUT, || farm.repo.requested_reviewers(offer.number) == ["writer"]);
+    assert_eq!(farm.session("web-setup")["status_reason"]["kind"], "pull_ready");
     farm.repo.merge("writer", offer.number);
     await_setup(&api, "committed", "web-setup");
 
@@ -234,9 +239,21 @@ fn a_label_sets_the_project_up_and_the_file_is_offered_as_a_pull_request() {
         "Lint",
         &[(ci_file, &format!("{ci}lint: {{script: [sh lint.sh]}}\n"))],
     );
-    farm.assign("Add another", "run: touch another ;; say: Added.");
+    let (issue, session) = farm.assign("Add another", "run: touch another ;; say: Added.");
     let update = farm.await_ready("web-setup-2");
     assert!(farm.repo.file(&update.branch, ".stratavore.yaml").unwrap().contains("sh lint.sh"));
+    farm.await_comment(issue, &format!("setup is proposed in #{}.", update.number));
+    let body = eventually("the name of the update", TIMEOUT, || {
+        let number = farm
+            .pulls()
+            .iter()
+            .find(|pull| pull["session"] == session)
+            .and_then(|pull| pull["number"].as_u64());
+        let body =
+            number.filter(|number| *number > 0).map(|number| farm.repo.pull(number).body).unwrap_or_default();
+        if body.contains("web-setup-2") { Ok(body) } else { Err(body) }
+    });
+    assert!(body.contains("out of date") && !body.contains("stratavore init"), "{body}");
     assert!(!farm.has_model_read(REPAIR) && !farm.has_model_read("Set up the project's"));
 }
 

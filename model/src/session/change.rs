@@ -24,6 +24,7 @@ pub const PUSHES_FEATURE: &str = "pushes";
 pub(super) const UNFINISHED: &str = "unfinished";
 pub(super) const LOST_WORK: &str = "lost_work";
 pub(super) const DETACHED_BASE: &str = "detached_base";
+pub(crate) const UNRUN_SUITE: &str = "unrun_suite";
 
 /// Begins the id of the warning that a node adds to the summary of a run that was replaced.
 const LATE_PREFIX: &str = "late-";

@@ -153,7 +153,7 @@ impl SessionRecord {
 
     /// What a person should know beside the outcome and its reason.
     #[must_use]
-    pub fn remarks(&self, result: &TaskResult) -> Vec<String> {
+    pub fn remarks(&self, state: &State, result: &TaskResult) -> Vec<String> {
         let summary = &self.summary;
         let mut report = summary.report.clone();
         let mut checks = summary.checks.as_deref();
@@ -203,6 +203,7 @@ impl SessionRecord {
         if let Some(why) = self.task.lacks_setup.as_ref().filter(|_| checks.is_none()) {
             remarks.push(format!("it is untested, because {why}; `stratavore init` tries again"));
         }
+        remarks.extend(self.advice_on_outdated_setup(state));
         remarks.extend(summary.describe_withheld().filter(|text| result.reason.as_ref() != Some(text)));
         // A warning about lost work quotes the same notice.
         let warnings = || summary.change.iter().flat_map(|change| &change.warnings);

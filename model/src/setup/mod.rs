@@ -4,6 +4,7 @@
 //! [`advance`] runs at the end of every entry. It holds first tasks back, notices that a setup is needed, stores what a setup task has
 //! proven, and releases the tasks. The leader only builds the setup task's launch, since that needs a coding agent's adapter.
 
+mod cause;
 mod need;
 mod order;
 #[cfg(test)]
@@ -37,6 +38,8 @@ pub struct ProjectSetup {
     pub stored: Option<Arc<StoredSetup>>,
     /// The newest setup task.
     pub task: Option<Uuid>,
+    /// The task for which that was started, if it is automatic.
+    pub cause: Option<Uuid>,
     /// Its end has yet to be taken in.
     pub is_running: bool,
     pub ended_at: Millis,
@@ -181,7 +184,11 @@ pub(crate) fn change(tx: &mut Tx<'_>, project: &ProjectName, edit: impl FnOnce(&
 
 fn begin(tx: &mut Tx<'_>, project: &ProjectName, task: Uuid) {
     conclude(tx, project);
-    change(tx, project, |setup| (setup.task, setup.is_running, setup.wanted_by) = (Some(task), true, None));
+    let is_answer = tx.state().session(task).is_some_and(is_automatic);
+    change(tx, project, |setup| {
+        setup.cause = setup.wanted_by.take().filter(|_| is_answer);
+        (setup.task, setup.is_running) = (Some(task), true);
+    });
     waiting::update_all(tx, project);
 }
 

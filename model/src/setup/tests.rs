@@ -2,6 +2,7 @@ use super::{OriginKind, SetupOrder, SetupOrigin, SetupReport};
 use crate::command::{DeleteSession, Kill, Selector};
 use crate::lab::Lab;
 use crate::lab::setups::{first_task, report_setup};
+use crate::session::change::{Change, UNRUN_SUITE, Warning};
 use crate::session::status::Stage;
 use crate::session::{JournalPosition, Origin};
 use crate::workflow::Task;
@@ -155,7 +156,7 @@ fn tasks_go_on_untested_however_their_setup_ends() {
         end(&mut lab, host);
         lab.finish_task(host, "one", 0);
         let task = lab.session_named("one");
-        let remarks = task.remarks(&task.result(&lab.state).unwrap()).join("; ");
+        let remarks = task.remarks(&lab.state, &task.result(&lab.state).unwrap()).join("; ");
         assert!(remarks.contains("it is untested") && remarks.contains(cause), "{remarks}");
         launch(&mut lab, "two");
         assert_eq!(waits(&lab, "two"), is_tried_again, "{cause}");
@@ -191,6 +192,50 @@ fn changed_sources_cause_one_setup_and_its_failure_keeps_the_old_one() {
     assert_eq!((stored_text(&lab).as_deref(), lab.setup().outdated.len()), (Some("old"), 1));
     assert!(!causes_setup(&mut lab, host, first_task("b"), origin(OriginKind::Stored, "second")));
     assert!(causes_setup(&mut lab, host, first_task("c"), origin(OriginKind::Stored, "third")));
+}
+
+/// Runs a task whose result warns that its setup is out of date.
+fn notice(lab: &mut Lab, host: HostId, name: &str, found: SetupOrigin) {
+    launch(lab, name);
+    lab.run_task(host, name, 0);
+    let warning = Warning { id: "w".into(), kind: UNRUN_SUITE.into(), text: "it is out of date".into() };
+    lab.store_task_with(name, |summary| {
+        summary.setup_origin = Some(found.into());
+        summary.change = Some(Change { warnings: vec![warning], ..Change::default() }.into());
+    });
+}
+
+#[test]
+fn a_result_names_the_update_of_its_setup_and_otherwise_init() {
+    for (kind, failure, while_running, at_end) in [
+        (OriginKind::Stored, "", "update updates", "update updates"),
+        (OriginKind::Committed, "", "update proposes", "update proposes"),
+        (OriginKind::Stored, "npm ci fails", "update updates", "update could not update"),
+    ] {
+        let (mut lab, host) = set_up();
+        let advice =
+            |lab: &Lab, name: &str| lab.session_named(name).advice_on_outdated_setup(&lab.state).unwrap();
+        notice(&mut lab, host, "cause", origin(kind, "second"));
+        lab.start_setup("update");
+        notice(&mut lab, host, "same", origin(kind, "second"));
+        notice(&mut lab, host, "other", origin(kind, "third"));
+        assert!(advice(&lab, "other").contains("stratavore init"));
+        for name in ["cause", "same"] {
+            let text = advice(&lab, name);
+            assert!(text.contains(while_running) && !text.contains("stratavore init"), "{name}: {text}");
+        }
+
+        lab.run_task(host, "update", 0);
+        let had_committed_file = kind == OriginKind::Committed;
+        let report = SetupReport { failure: failure.into(), had_committed_file, ..SetupReport::default() };
+        lab.store_task_with("update", |summary| report_setup(summary, report));
+        assert!(advice(&lab, "cause").contains(at_end), "{}", advice(&lab, "cause"));
+
+        // A run for its pull request drops the order.
+        lab.resume("update").unwrap();
+        let cause = lab.session_named("update").cause_of_setup(&lab.state).map(|task| task.id);
+        assert_eq!(cause, Some(lab.session_named("cause").id));
+    }
 }
 
 #[test]

@@ -64,7 +64,7 @@ impl Contribution {
         }
         if self.notes.requester.is_empty()
             && self.status.number == 0
-            && let Some((login, _)) = rules.links.iter().find(|(_, person)| **person == session.person)
+            && let Some(login) = session.requester(setting)
         {
             self.notes.requester.clone_from(login);
         }
@@ -91,6 +91,8 @@ impl Contribution {
         report.session.clone_from(&session.name);
         report.minutes = session.minutes;
         report.limit_warning.clone_from(&session.limit_warning);
+        report.setup_advice.clone_from(&session.setup_advice);
+        report.setup_pull = session.setup_pull.or(report.setup_pull);
         report.has_preview = session.has_preview;
         report.has_next_step = session.has_next_step;
         if self.status.title.is_empty() {

@@ -260,6 +260,12 @@ pub(crate) struct Report {
     /// See [`crate::Session::limit_warning`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) limit_warning: Option<String>,
+    /// See [`crate::Session::setup_advice`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) setup_advice: Option<String>,
+    /// See [`crate::Session::setup_pull`]. It stays when the project gets a newer setup task.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) setup_pull: Option<u64>,
     /// See [`crate::Session::minutes`].
     pub(crate) minutes: u64,
     pub(crate) cost: Cost,

@@ -111,6 +111,12 @@ pub struct Session {
     pub edited_tests: Vec<String>,
     /// Why it has begun without the project's setup.
     pub lacks_setup: Option<String>,
+    /// What comes next, if it warns that the setup is out of date.
+    pub setup_advice: Option<String>,
+    /// The number of the pull request of the setup task that runs for it.
+    pub setup_pull: Option<u64>,
+    /// For a setup task, the login of the person who has asked for the task that has caused it.
+    pub requester_of_cause: Option<String>,
     pub assessment: Option<Box<Assessment>>,
     /// A person has accepted its failed task.
     pub is_accepted: bool,
@@ -136,6 +142,14 @@ pub struct Session {
     pub is_relayed_answered: Option<bool>,
     /// How long its run has lasted, in whole tens of minutes.
     pub minutes: u64,
+}
+
+impl Session {
+    /// The login of the person for whom it works, if the forge knows them.
+    pub(crate) fn requester<'a>(&'a self, setting: &'a Setting) -> Option<&'a String> {
+        let linked = setting.forge.rules.links.iter().find(|(_, person)| **person == self.person);
+        self.requester_of_cause.as_ref().or_else(|| Some(linked?.0))
+    }
 }
 
 /// What a session may spend in its whole life.

@@ -115,7 +115,6 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
             warnings: texts(session.open_warnings(state)),
             dismissed_warnings: texts(session.dismissed_warnings()),
             edited_tests: session.edited_tests().into(),
-            lacks_setup: session.task.lacks_setup.as_ref().map(|why| Secrets::of(state, session).hide(why)),
             assessment: session.assessment().cloned().map(Box::new),
 
             is_planning: session.is_planning(),
@@ -128,7 +127,7 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
                 is_unpriced: pricing == Pricing::Unknown,
                 is_extrapolated: pricing == Pricing::Extrapolated,
             },
-            ..Session::default()
+            ..setup_facts(state, session)
         }
         .with_checks_of(session, state)
     });
@@ -136,6 +135,22 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
     let lineage =
         is_open.then(|| super::lineage::of(state, session_of(state, project, contribution))).flatten();
     Facts { session, answer, lineage, ..Facts::default() }
+}
+
+fn setup_facts(state: &State, session: &SessionRecord) -> Session {
+    let of_setup = session.related_setup(state).and_then(|setup| state.contribution_of(setup));
+    let of_cause = session
+        .cause_of_setup(state)
+        .and_then(|cause| Contribution::of_row(state.contribution_of(cause)?).ok());
+    Session {
+        lacks_setup: session.task.lacks_setup.as_ref().map(|why| Secrets::of(state, session).hide(why)),
+        setup_advice: session.advice_on_outdated_setup(state),
+        setup_pull: of_setup.map(|pull| pull.status.number).filter(|number| *number > 0),
+        requester_of_cause: of_cause
+            .map(|pull| pull.requester().to_owned())
+            .filter(|login| !login.is_empty()),
+        ..Session::default()
+    }
 }
 
 /// Also has the issue of its plan, and that of a pull request which the forge has closed with its base.

@@ -50,7 +50,7 @@ pub(crate) fn to_proto(session: &SessionRecord, state: &State) -> Option<v1::Tas
         outcome: result.outcome.as_str().into(),
         succeeded: result.outcome.is_success(),
         reason: result.reason.clone().unwrap_or_default(),
-        remarks: session.remarks(&result),
+        remarks: session.remarks(state, &result),
         proof: proof(session, state),
         plan: session.waiting_plan(state),
         no_evidence: lacks_evidence.then(|| "the task did not run in a sandbox".into()),

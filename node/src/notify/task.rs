@@ -77,7 +77,7 @@ pub(super) fn describe(state: &State, task: &SessionRecord) -> String {
         .iter()
         .map(|warning| format!("warning: {}", text::truncate_with_ellipsis(&warning.text, BYTES_MAX / 6)));
     with_report(
-        &[vec![first], warnings.collect(), tests, task.remarks(&result)].concat().join("\n"),
+        &[vec![first], warnings.collect(), tests, task.remarks(state, &result)].concat().join("\n"),
         &task.summary,
     )
 }

@@ -25,7 +25,7 @@ message!(SetupReport as SetupReport {
     text, files, failure, output, failed_tests, by_agent, has_tests, notes, open_gates, changes_file, had_committed_file, refused
 });
 message!(ProjectSetup as ProjectSetup {
-    stored: proven, task, is_running, ended_at: ended_at_ms, failure, wanted_by, outdated, tried
+    stored: proven, task, is_running, ended_at: ended_at_ms, failure, wanted_by, outdated, tried, cause
 });
 message!(StoredSetup as StoredSetup { text, files, task, origin, has_tests, warnings });
 message!(Failure as SetupFailure { reason, is_final, sources });

@@ -451,14 +451,11 @@ impl History {
             if all.len() > NAMED_MAX { named + " and more" } else { named }
         };
         let mut parts = Vec::new();
-        if !terms.outdated.is_empty() && !terms.stored_files().is_empty() {
+        if !terms.outdated.is_empty() {
+            // Only the cluster knows whether an update is under way, so it names the next step.
+            let file = if terms.stored_files().is_empty() { NAME } else { "the project's stored setup" };
             parts.push(format!(
-                "the project's stored setup is out of date, so the checks may differ from CI: {}; `stratavore init` shows its update",
-                name_first(&terms.outdated)
-            ));
-        } else if !terms.outdated.is_empty() {
-            parts.push(format!(
-                "{NAME} is out of date, so the checks may differ from CI: {}; merge the update that a setup task offers, or run `stratavore init` on the target branch",
+                "{file} is out of date, so the checks may differ from CI: {}",
                 name_first(&terms.outdated)
             ));
         }

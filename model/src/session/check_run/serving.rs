@@ -9,7 +9,8 @@ use crate::migration::OldRule;
 use crate::{HostRecord, HostState, SessionRecord, State};
 
 /// The kinds of warning that no checks resolve.
-const LASTING_WARNINGS: [&str; 5] = [LOST_WORK, DETACHED_BASE, "rewound", "second_opinion", "unrun_suite"];
+const LASTING_WARNINGS: [&str; 5] =
+    [LOST_WORK, DETACHED_BASE, "rewound", "second_opinion", crate::session::change::UNRUN_SUITE];
 /// The name under which a host lists conflicts among the failed checks.
 const MERGE: &str = "git merge";
 

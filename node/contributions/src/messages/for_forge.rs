@@ -173,8 +173,18 @@ pub(crate) fn status(contribution: &Contribution, setting: &Setting) -> String {
         _ => format!("Session {session} is waiting for CI and reviews."),
     };
     let warning = contribution.notes.report.limit_warning.as_deref().filter(|_| contribution.is_open());
-    let parts = [Some(text.trim_end().to_owned()), request, warning.map(sentence)];
+    let parts = [
+        Some(text.trim_end().to_owned()),
+        request,
+        setup_offer(contribution, setting),
+        warning.map(sentence),
+    ];
     Vec::from_iter(parts.into_iter().flatten()).join(" ")
+}
+
+fn setup_offer(contribution: &Contribution, setting: &Setting) -> Option<String> {
+    let pull = stratavore_forge::ThreadId::pull_request(contribution.notes.report.setup_pull?);
+    Some(format!("The project's setup is proposed in {}.", setting.dialect().reference(pull)))
 }
 
 /// Of a new pull request.
@@ -241,6 +251,7 @@ pub(crate) fn footer(contribution: &Contribution, setting: &Setting) -> String {
         super::stack::section(contribution),
         super::preview::line(contribution, setting).unwrap_or_default(),
         super::assessment::warnings(&contribution.open_warnings()),
+        notes.report.setup_advice.as_deref().map(sentence).unwrap_or_default(),
         super::assessment::advice(contribution),
         super::standing::section(contribution, setting),
         results,

@@ -37,6 +37,7 @@ pub(super) fn project_setup() -> Box<ProjectSetup> {
     Box::new(ProjectSetup {
         stored: Some(stored.into()),
         task: Some(Uuid::from_u128(1)),
+        cause: Some(Uuid::from_u128(3)),
         is_running: true,
         ended_at: Millis(2),
         failure: Some(Failure { reason: "r".into(), is_final: true, sources: "s".into() }),
