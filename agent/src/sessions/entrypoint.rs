@@ -112,7 +112,11 @@ fn wait_until_ready(path: &Path) -> Result<RunPlan, String> {
 /// Sets the tree up, and then runs the coding agent.
 fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
     let mut log = plan.start_log.clone().kept_in(&plan.start.dir);
-    plan.steps.description.is_some().then(crate::isolation::setup::installations::adopt);
+    if plan.steps.description.is_some() {
+        // Without them, a try only takes longer.
+        crate::isolation::setup::downloads::copy().ok();
+        crate::isolation::setup::installations::adopt();
+    }
     plan.provide_tools(&mut log);
     let records_edits = plan.leaves_out_setup_edits();
     let RunPlan { mut start, project, setup, recipe, steps, work, public_values, preview, .. } = plan;

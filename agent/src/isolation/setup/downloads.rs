@@ -1,5 +1,5 @@
 //! Lets a build start with the packages that an earlier build with the same key has downloaded (rule X7). A proof of
-//! a setup task also gets those of the last proof, whatever its setup was.
+//! a setup task also gets those of the last proof, whatever its setup was, and so does the repair of a failed installation.
 
 use std::fs;
 use std::io;
@@ -15,6 +15,8 @@ use crate::isolation::{SandboxContext, say};
 
 /// Where a build finds the files of that environment.
 const EARLIER: &str = "/run/earlier-environment";
+/// In the directory of a repair's run.
+const REPAIR_PIN: &str = "downloads.pin";
 const UV: &str = ".cache/uv";
 /// Below the home. Maven's and Yarn 1's caches are left out, because they also keep packages that were built from the tree.
 const CACHES: [&str; 11] = [
@@ -40,15 +42,28 @@ impl SandboxContext {
             .into_iter()
             .find(|about| about.shares_downloads && about.refusal.is_none())
             .or_else(|| cache.earlier_proofs(new).next())?;
-        cache
-            .take(&earlier.id, &self.pin_file())
-            .ok()?
-            .then(|| Mount::read_only(cache.dir_of(&earlier.id).join("files"), EARLIER))
+        self.mount_downloads(&earlier, &self.pin_file())
+    }
+
+    /// Those of the last proof. Nothing that the coding agent adds to its copy reaches a later proof.
+    pub(super) fn downloads_for_repair(&self, proof_key: String) -> Option<Mount> {
+        let own = About { proof_key: Some(proof_key), ..About::default() };
+        let earlier = self.cache().earlier_proofs(&own).next()?;
+        self.mount_downloads(&earlier, &self.run.0.join(REPAIR_PIN))
+    }
+
+    fn mount_downloads(&self, earlier: &About, pin: &Path) -> Option<Mount> {
+        let cache = self.cache();
+        let is_kept = cache.take(&earlier.id, pin).ok()?;
+        is_kept.then(|| Mount::read_only(cache.dir_of(&earlier.id).join("files"), EARLIER))
     }
 }
 
-/// Runs inside the sandbox of the build.
-pub(super) fn copy() -> io::Result<()> {
+/// Runs inside the sandbox of the build or the repair.
+pub(crate) fn copy() -> io::Result<()> {
+    if !Path::new(EARLIER).is_dir() {
+        return Ok(());
+    }
     for name in CACHES {
         let from = Path::new(EARLIER).join("home").join(name);
         let to = Path::new(HOME).join(name);

@@ -10,7 +10,7 @@ pub(crate) mod cache;
 pub(crate) mod command;
 pub mod delivery;
 mod download_error;
-mod downloads;
+pub(crate) mod downloads;
 mod fitness;
 mod git_settings;
 pub(crate) mod installations;

@@ -53,7 +53,7 @@ pub(crate) struct Layer {
 pub(crate) struct Provided {
     pub(crate) image: String,
     pub(crate) mount: Option<Mount>,
-    /// For a session that has to provide its tools and servers itself.
+    /// For a session that has to provide its tools and servers itself. A repair also gets the downloads of the last proof.
     pub(crate) installations: Vec<Mount>,
     pub(crate) layers: Vec<Layer>,
     /// That of the environment's Docker engine.
@@ -158,6 +158,9 @@ impl Warden<'_> {
         if runner_dir.is_some() && (recipe.repaired.is_some() || (recipe.is_due && provided.mount.is_none()))
         {
             provided.installations = self.find_installations(file);
+            if recipe.repaired.is_some() {
+                provided.installations.extend(self.context.downloads_for_repair(self.proof_key(file)));
+            }
         }
         Ok(provided)
     }

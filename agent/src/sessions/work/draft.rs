@@ -1,6 +1,7 @@
 //! `stratavore-agent try`, with which a coding agent tries the `.stratavore.yaml` that it repairs. It runs in the agent's own sandbox,
 //! and proves nothing: the setup task tries the result again in a fresh one.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -32,6 +33,8 @@ const RESTARTED: &str = "SANDBOX_TRIES_DRAFT";
 /// In the coding agent's home. It has an [`Installed`].
 const INSTALLED_FILE: &str = "tried-setup.json";
 const OUTPUT_BYTES_MAX: usize = 12_000;
+const CHANGED_VARIABLES: &str = "note: `workspace.env` has changed, so the proof will install everything again. Unless the setup needs \
+    that change, undo it, and set the variable in the checks, the refresh and the servers that need it, as in `export NAME=VALUE; COMMAND`";
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -71,12 +74,17 @@ struct Installed {
     /// With other languages, every step has to run again.
     tools: String,
     steps: Vec<String>,
+    env: BTreeMap<String, String>,
 }
 
 impl Installed {
     fn of(settings: &Settings, count: usize) -> Self {
         let steps = settings.setup_commands().iter().take(count).cloned().collect();
-        Self { tools: serde_json::to_string(&settings.tools).unwrap_or_default(), steps }
+        Self {
+            tools: serde_json::to_string(&settings.tools).unwrap_or_default(),
+            steps,
+            env: settings.env.clone(),
+        }
     }
 
     /// How many steps at the beginning of this setup have run.
@@ -194,8 +202,12 @@ fn set_up(recipe: &Recipe, places: &Places, options: &Options) -> Result<(), Err
     let installed = servers::install(&settings.servers, places, recipe.timeout(), &[])?;
     installed.iter().filter_map(servers::Installed::warning).for_each(|text| say(&text));
     let commands = settings.setup_commands();
+    let before = Installed::read();
+    if !commands.is_empty() && before.count_for(settings) == commands.len() && before.env != settings.env {
+        say(CHANGED_VARIABLES);
+    }
     let done = match options.steps {
-        Steps::New => Installed::read().count_for(settings),
+        Steps::New => before.count_for(settings),
         Steps::All => 0,
         Steps::None => return Ok(()),
     };

@@ -45,6 +45,26 @@ fn the_proofs_the_repair_and_the_first_task_share_one_installation() {
 }
 
 #[test]
+fn a_repair_gets_the_downloads_of_a_failed_installation_and_passes_on_none_of_its_own() {
+    let farm = stamped_farm();
+    farm.laptop(
+        r#"echo 'mkdir -p ~/.npm/_cacache; echo ${WHO:-proof} >>~/.npm/_cacache/seen; test -n "$READY" && cp ~/.npm/_cacache/seen stamp' >install.sh
+echo '{"name": "a", "scripts": {"postinstall": "sh install.sh", "test": "sh test.sh"}}' >package.json
+echo 'test "$(echo $(cat stamp))" = "proof proof"' >test.sh; git add .; git commit -qm installer"#,
+    );
+    let repair = [
+        "run: sed -i 's/npm ci/READY=1 npm ci/' .stratavore.yaml",
+        "run: WHO=agent stratavore-agent try -- 'echo cached: $(cat stamp).'",
+        "run: cp .stratavore.yaml /tmp/own; sed -i 's/^  env:/&\\n    REGION: eu/' .stratavore.yaml; stratavore-agent try -- true; cp /tmp/own .stratavore.yaml",
+    ];
+    farm.stub.teach(REPAIR, &repair.join(" ;; "));
+    farm.cli(&words("init --project web --yes")).ok().says(&["passed: npm test"]);
+    for seen in ["cached: proof agent.", "so the proof will install everything again"] {
+        assert!(has_model_read(&farm, seen), "{seen}");
+    }
+}
+
+#[test]
 fn the_environment_of_a_stored_setup_is_kept_warm() {
     let farm = stamped_farm();
     farm.laptop("echo 'test -s stamp' >test.sh; git commit -qam test");

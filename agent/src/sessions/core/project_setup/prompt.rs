@@ -17,7 +17,8 @@ those that its documentation describes. `stratavore init --schema` prints all ke
 
 - `workspace.tools` installs languages, as in `{node: .nvmrc, python: \"3.12\"}`. Keep references to version files. With `python`, a virtual environment is on PATH.
 - `workspace.env` sets variables for every command. `${WORKSPACE}` is the top of the tree. After a change here, all is installed \
-again, so put a variable that only one check or server needs in front of its command.
+again, which can take minutes. So unless the setup needs a variable, set it in the checks, the refresh and the servers that do, as in \
+`export NAME=VALUE; COMMAND`.
 - `workspace.setup` is a list of shell commands that install the dependencies. Its result is cached. It may write to the home \
 directory and to files that git ignores. It has no root, no services run yet, and its processes are stopped when it ends.
 - `workspace.refresh` is one shell script that runs at every start, after the services are up. Use it for migrations. A server that \
