@@ -155,12 +155,13 @@ impl Installer {
                 is_transient: true,
             };
         }
-        let line = failure.output.lines().find(|line| line.to_lowercase().contains("error"));
-        let line = line.or_else(|| failure.output.lines().last()).unwrap_or(&failure.what);
-        InstallError::Failed {
-            installer,
-            line: format!("{:.200}", Vec::from_iter(line.split_whitespace()).join(" ")),
-        }
+        // The lines after the error give its cause, such as the package that is missing.
+        let lines = Vec::from_iter(failure.output.lines());
+        let first = lines.iter().position(|line| line.to_lowercase().contains("error"));
+        let lines = &lines[first.unwrap_or_else(|| lines.len().saturating_sub(1))..];
+        let words = Vec::from_iter(lines.iter().flat_map(|line| line.split_whitespace()));
+        let line = if words.is_empty() { failure.what.clone() } else { words.join(" ") };
+        InstallError::Failed { installer, line: format!("{line:.400}") }
     }
 }
 
