@@ -106,8 +106,8 @@ fn init_tries_the_preview_and_writes_working_checks_whatever_becomes_of_it() {
     assert_eq!(written(), unseeded);
 
     // The first round leaves the preview broken, and the second breaks the checks.
-    let edit = "if grep -q first .stratavore.yaml; then sed -i 's/test -e/test -d/' .stratavore.yaml; else echo '# first' >>.stratavore.yaml; fi";
-    farm.stub.teach("Repair .stratavore.yaml", &format!("run: {edit} ;; say: Done."));
+    farm.stub.teach("Repair .stratavore.yaml", "run: echo '# first' >>.stratavore.yaml ;; say: Done.");
+    farm.stub.teach("This is round 2", "run: sed -i 's/test -e/test -d/' .stratavore.yaml ;; say: Done.");
     init(" --repair").says(&["the file from before it is used", "the preview does not work yet"]);
     assert_eq!(written(), format!("{unseeded}# first\n"));
     assert!(farm.request_with("The preview has failed").contains("GET / HTTP/1.1"));
