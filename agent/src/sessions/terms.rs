@@ -230,6 +230,12 @@ fn settle_setup(work: &mut Work, history: &History) {
     }
 }
 
+/// The tip to which merged work moves. Its settings would otherwise be hidden as the session's own edits.
+fn merged_settings(work: &Work) -> Option<String> {
+    work.merged.as_ref().filter(|merged| merged.has_trusted_base)?;
+    Some(work.target.as_ref()?.tip.clone())
+}
+
 /// See [`Work::handed_by`].
 fn handed_by(history: &History) -> Option<Vec<String>> {
     let handover =
@@ -272,6 +278,7 @@ pub(super) async fn settle(receiver: Receiver<'_>, history: &History) -> Result<
         work.target =
             Box::pin(receiver.of_unpublished(&work, usual_branch, history.previous_run.is_some())).await?;
     }
+    trusted.splice(..0, merged_settings(&work).filter(|_| has_target));
     if is_guarded && work.publishing.is_none() && plan.helped_session().is_none() {
         Box::pin(settle_unpublished(receiver, history, &mut trusted)).await?;
     }

@@ -5,7 +5,7 @@ use stratavore_model::command::PullMessage;
 use stratavore_model::forge::{ContributionState, LeftOut};
 
 use crate::contribution::{Cause, Contribution, Message, ObstacleKind, Relayed};
-use crate::facts::{Activity, Answer, Facts, Orders, Run, Session, Setting};
+use crate::facts::{Activity, Answer, Cost, Facts, Orders, Run, Session, Setting};
 use crate::messages::{self, for_forge, for_model};
 use crate::outbox::{Comment, Placement};
 use crate::resting::RestingCommit;
@@ -97,6 +97,9 @@ impl Contribution {
         report.has_next_step = session.has_next_step;
         if self.status.title.is_empty() {
             self.status.title = text::plain(&session.title);
+        }
+        if report.cost == Cost::default() && report.metered == Cost::default() {
+            report.metered = session.earlier_cost;
         }
         // While it works, every request would cost an entry in the log.
         if !session.is_live || matches!(session.activity, Activity::Idle { .. }) {

@@ -130,6 +130,8 @@ pub struct Session {
     pub has_next_step: bool,
     /// Of all the contribution's sessions, as far as the cluster still has their meters.
     pub cost: Cost,
+    /// The part of `cost` that its earlier pull requests have counted.
+    pub earlier_cost: Cost,
     pub budget: Budget,
     /// Why its cost limit may not hold.
     pub limit_warning: Option<String>,

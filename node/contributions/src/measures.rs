@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use stratavore_model::forge::outcome::Measures;
 
 use crate::contribution::{Contribution, Obstacle, ObstacleKind, Rest};
+use crate::facts::Cost;
 use crate::messages;
 
 /// Why a contribution has needed a person. docs/concepts/outcomes.md explains each.
@@ -35,6 +36,18 @@ impl Contribution {
             has_persons_commit: notes.has_persons_commit,
             stuck_causes: notes.stuck_causes.iter().filter_map(word).collect(),
         })
+    }
+
+    /// Its own cost, also if it has no [`Self::measures`].
+    #[must_use]
+    pub const fn cost(&self) -> Cost {
+        self.notes.report.cost
+    }
+
+    /// What its session had cost in all when that was last counted.
+    #[must_use]
+    pub const fn metered_cost(&self) -> Cost {
+        self.notes.report.metered
     }
 
     pub(crate) fn stuck_cause(&self, obstacle: &Obstacle) -> StuckCause {

@@ -31,6 +31,10 @@ impl Contribution {
             _ if orders.run.is_some() || !orders.messages.is_empty() => (Working, ""),
             (_, None) if let Some(reason) = &facts.blockade => (Resting, reason.as_str()),
             (_, None) if facts.is_at_cap => (Working, messages::AT_CAP),
+            // Nothing is asked of the session any more, so it may have been deleted.
+            (_, None) if self.status.pushed.is_empty() && notes.rest == Some(Rest::Answered) => {
+                (Resting, messages::ANSWERED)
+            }
             (_, None) => (Stuck, messages::NO_SESSION),
             (_, Some(Activity::Waiting(reason))) => (Working, reason.as_str()),
             (_, Some(Activity::Asking)) => (Working, messages::ASKING),

@@ -127,6 +127,7 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
                 is_unpriced: pricing == Pricing::Unknown,
                 is_extrapolated: pricing == Pricing::Extrapolated,
             },
+            earlier_cost: earlier_cost(state, session, contribution),
             ..setup_facts(state, session)
         }
         .with_checks_of(session, state)
@@ -135,6 +136,14 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
     let lineage =
         is_open.then(|| super::lineage::of(state, session_of(state, project, contribution))).flatten();
     Facts { session, answer, lineage, ..Facts::default() }
+}
+
+fn earlier_cost(state: &State, session: &SessionRecord, contribution: &Contribution) -> Cost {
+    let earlier = session.earlier_pulls(state).take_while(|pull| pull.id != contribution.id).last();
+    earlier
+        .and_then(|pull| Contribution::of_row(pull).ok())
+        .map(|pull| pull.metered_cost())
+        .unwrap_or_default()
 }
 
 fn setup_facts(state: &State, session: &SessionRecord) -> Session {

@@ -1,5 +1,6 @@
 //! Converts forges, pulls, checks and overlaps.
 
+use stratavore_contributions::Contribution;
 use stratavore_contributions::merge_checks::{Clash, ClashCause, Conclusion, Finding, Standing};
 use stratavore_model::forge::{
     ContributionRecord, ContributionState, ContributionStatus, ForgeLogin, ForgeRecord, Publishing,
@@ -72,7 +73,12 @@ pub(crate) fn pull_to_proto(pull: &ContributionRecord, state: &State) -> v1::Pul
     let began_at = outcome.filter(|outcome| outcome.is_timed).map(|outcome| outcome.began_at);
     let is_unpriced =
         pull.session(state).is_some_and(|session| spending::pricing(state, session.id) == Pricing::Unknown);
-    let cost = outcome.map(|outcome| outcome.measures.micro_usd).filter(|cost| *cost > 0 && !is_unpriced);
+    // An answer or a review has no outcome.
+    let of_answer = || Some(Contribution::of_row(pull).ok()?.cost().micro_usd);
+    let cost = outcome
+        .map(|outcome| outcome.measures.micro_usd)
+        .or_else(of_answer)
+        .filter(|cost| *cost > 0 && !is_unpriced);
     v1::Pull {
         id: pull.id.clone(),
         project: pull.project.to_string(),

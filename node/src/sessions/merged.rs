@@ -32,6 +32,7 @@ pub(crate) fn merged_pull(state: &State, session: &SessionRecord) -> Option<Merg
     Some(MergedPull {
         url: state.project(&session.project)?.repository.as_ref()?.url.clone(),
         base: base.into(),
+        has_trusted_base: state.forge(&session.project).is_some_and(|forge| forge.base_branch(state) == base),
         number,
         commits,
     })

@@ -208,6 +208,8 @@ pub struct MergedPull {
     pub url: String,
     /// The branch that it was merged into.
     pub base: String,
+    /// That is the project's base branch, from which guarded sessions take their settings (rule G5).
+    pub has_trusted_base: bool,
     pub number: u64,
     /// Commits whose changes were all merged, the most complete first. The session need not have each.
     pub commits: Vec<String>,

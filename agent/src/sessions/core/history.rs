@@ -206,6 +206,7 @@ impl History {
 
     pub fn apply(&mut self, record: Record) {
         self.change.see(&record);
+        self.follow_runs(&record);
         match record {
             Record::Begin(begin) => {
                 self.messages
@@ -214,7 +215,6 @@ impl History {
                     (self.verdict, self.rounds_used) = Default::default();
                 }
                 self.lost_work.take_if(|_| self.messages.missing.is_empty());
-                self.answers.begin_run(&begin.runner, begin.chat);
                 self.run.runner = begin.runner;
             }
             Record::Line { file, text, .. } => drop(self.read_line(&file, &text)),
@@ -242,9 +242,6 @@ impl History {
             Record::Ending(ending) => self.run.ending = Some(ending),
             Record::End { cut, by_itself } => {
                 (self.run.stopped_within_turn, self.run.exited_by_itself) = (Some(cut), by_itself);
-                if by_itself {
-                    self.answers.end_run();
-                }
                 self.note_interruption();
             }
             Record::FilesStored(are_stored) => self.run.are_files_stored = are_stored,
@@ -279,7 +276,6 @@ impl History {
                 self.test_changes = *changes;
             }
             Record::Change(event) => match *event {
-                Event::Run(run) => self.answers.set_task(run.is_task),
                 Event::Lost(what) => self.lost_work = Some(what),
                 Event::Merged(_) => self.unpublished_title = None,
                 _ => {}
@@ -289,6 +285,15 @@ impl History {
             | Record::Preview(_)
             | Record::Definition(_)
             | Record::LastReports(_) => {}
+        }
+    }
+
+    fn follow_runs(&mut self, record: &Record) {
+        match record {
+            Record::Begin(begin) => self.answers.begin_run(&begin.runner, begin.chat),
+            Record::Change(event) if let Event::Run(run) = &**event => self.answers.set_task(run.is_task),
+            Record::End { by_itself: true, .. } => self.answers.end_run(),
+            _ => {}
         }
     }
 

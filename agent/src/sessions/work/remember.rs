@@ -190,6 +190,8 @@ impl Steward<'_> {
                 }
             }
         }
+        let is_only_change = !rules.is_empty()
+            && self.branch().is_some_and(|branch| branch.has_uncommitted().is_ok_and(|has| !has));
         for rule in rules.iter().filter(|rule| !rule.trim().is_empty()) {
             let file = instruction_file(tree, self.start.kind);
             let rule = Vec::from_iter(rule.split_whitespace()).join(" ");
@@ -201,6 +203,10 @@ impl Steward<'_> {
                 Ok(true) => {
                     let kind = &mut self.report.statement.kind;
                     *kind = kind.filter(|kind| *kind != TurnKind::Answer).or(Some(TurnKind::Change));
+                    if is_only_change {
+                        let message = &mut self.report.statement.commit_message;
+                        message.get_or_insert_with(|| format!("Add a rule to {file}"));
+                    }
                     format!(
                         "`{file}` has a new rule, which later tasks follow once this is merged: {rule:.300}"
                     )

@@ -183,6 +183,44 @@ checks: 'test -e made && grep -q set edited && test ! -e removed && test ! -e ba
     }
 }
 
+#[test]
+fn a_review_has_its_cost_and_is_not_stuck_once_its_session_is_deleted() {
+    let farm = farm(Kind::GitHub);
+    farm.stub.teach("requests your review", &format!("{} ;; say: Read.", state(json!({"kind": "review"}))));
+    farm.repo.commit("writer", "feature", "Add a file", &[("src/theirs", "new\n")]);
+    let theirs = farm.repo.open_pull("writer", "feature", "Add a file", "");
+    farm.repo.request_review("writer", theirs, "bot");
+    let name = farm.session_on(theirs);
+    assert!(farm.await_pull(&name, "resting", "")["cost_micro_usd"].as_u64() > Some(0));
+    farm.line(&format!("sessions delete {name} --yes"));
+    for _ in 0..3 {
+        farm.forge.let_time_pass();
+        let pulls = farm.line("pr --all -o json").items("PullList");
+        assert_eq!(pulls[0]["state"], "resting", "{pulls:?}");
+    }
+}
+
+#[test]
+fn g5_work_after_a_merge_has_the_merged_rules_and_only_its_own_cost() {
+    let farm = farm(Kind::GitHub);
+    farm.repo.open_issue("writer", "Lists crash", "the story");
+    farm.stub.teach(
+        "the story",
+        &format!("run: touch src/one ;; {}", state(json!({"rules": ["Sort all imports."]}))),
+    );
+    farm.cli(&["run", "--pr", "--name", "t", "fix #1"]).ok();
+    let first = farm.await_ready("t");
+    farm.repo.squash("writer", first.number);
+    farm.await_pull("t", "merged", &first.url);
+    farm.cli(&["run", "-c", "t", "run: cp AGENTS.md src/seen"]).ok();
+    farm.line("pr t");
+    let second = farm.await_ready("t");
+    assert!(farm.repo.file(&second.branch, "src/seen").unwrap().contains("Sort all imports."));
+    let pulls = farm.line("pr --all -o json").items("PullList");
+    let costs = Vec::from_iter(pulls.iter().map(|pull| pull["cost_micro_usd"].as_u64().unwrap()));
+    assert_eq!((costs.len(), Some(costs.iter().sum())), (2, farm.session("t")["cost_micro_usd"].as_u64()));
+}
+
 fn a_remark_becomes_a_rule_in_the_pull_request(kind: Kind) {
     let farm = farm(kind);
     let (_, name) = farm.assign("Add a file", "run: echo made >src/new");
@@ -191,6 +229,7 @@ fn a_remark_becomes_a_rule_in_the_pull_request(kind: Kind) {
     // The model does nothing, so the comment's words serve.
     mention(&farm, pull.number, "remember: module state has a leading underscore", "say: Noted.");
     assert!(farm.await_comment(pull.number, "Noted.").contains("`AGENTS.md` has a new rule"));
+    assert_eq!(farm.subjects(&pull.branch).iter().filter(|it| *it == "Add a rule to AGENTS.md").count(), 1);
     // The session now sees only the base's version of that file.
     let stated = state(json!({"kind": "answer", "rules": ["Sort all imports."]}));
     mention(&farm, pull.number, "remember this", &format!("{stated} ;; say: Sorted."));
@@ -279,7 +318,8 @@ fn a_week_is_summarised_and_its_done_tasks_are_deleted_together() {
     assert!(history.contains("LIST PRICE") && history.contains('$'), "{history}");
     assert!(farm.line("pr --since 2999-01-01T00:00:00Z -o json").items("PullList").is_empty());
 
-    farm.cli(&words("sessions delete --stage done")).exits(2);
+    farm.cli(&words("sessions delete --stage done")).exits(2).says(&["merged of ", "add --yes"]);
+    assert!(names("sessions delete --stage done --before 1d -o json").is_empty());
     farm.cli(&words("sessions delete merged mistyped --yes")).exits(3);
     assert!(names("sessions delete --stage done --before 1d --yes -o json").is_empty());
     assert_eq!(names("sessions delete --stage done --yes -o json"), ["merged"]);

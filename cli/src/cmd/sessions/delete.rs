@@ -42,16 +42,15 @@ pub(super) struct DeleteArgs {
 pub(super) async fn run(app: &App, args: DeleteArgs, project: Option<String>) -> Result<ExitCode> {
     let sessions = if args.stage.is_empty() {
         named(app, &args.sessions).await?
-    } else if args.yes || can_ask(app) {
-        selected(app, &args, project).await?
     } else {
+        selected(app, &args, project).await?
+    };
+    if !args.stage.is_empty() && !args.yes && !sessions.is_empty() && !can_ask(app) {
+        list(&sessions);
         return Err(Failure::usage("nothing was deleted")
             .cause("deleting by stage needs a confirmation, and nobody can be asked here")
-            .advise(format!(
-                "check the list of `stratavore sessions --stage {}`, and add --yes",
-                args.stage.join(",")
-            )));
-    };
+            .advise("to delete the sessions above, add --yes"));
+    }
     // The cluster refuses to delete a live session, so there is nothing to confirm for it.
     if !args.yes && sessions.iter().any(|session| !session.live) {
         confirm_or_abort(app, args.yes, &question(&sessions))?;
@@ -115,24 +114,24 @@ async fn selected(app: &App, args: &DeleteArgs, project: Option<String>) -> Resu
     Ok(sessions)
 }
 
+fn facts(session: &Session) -> String {
+    let summary = session::latest_report(session);
+    format!("turns: {}, changed files: {}", summary.turns, summary.files_changed)
+}
+
+fn list(sessions: &[Session]) {
+    for session in sessions {
+        let stage = view::change::stage_text(session);
+        let line = format!("{} of {}: {stage} ({})", session.name, session.created_by, facts(session));
+        view::print_message(&crate::filter::one_line(&line));
+    }
+}
+
 fn question(sessions: &[Session]) -> String {
-    let facts = |session: &Session| {
-        let summary = session::latest_report(session);
-        format!("turns: {}, changed files: {}", summary.turns, summary.files_changed)
-    };
     if let [only] = sessions {
         return format!("Delete {} for good ({})? [y/N] ", only.name, facts(only));
     }
-    for session in sessions {
-        let line = format!(
-            "{} of {}: {} ({})",
-            session.name,
-            session.created_by,
-            view::change::stage_text(session),
-            facts(session)
-        );
-        view::print_message(&crate::filter::one_line(&line));
-    }
+    list(sessions);
     format!("Delete these {} sessions for good? [y/N] ", sessions.len())
 }
 
