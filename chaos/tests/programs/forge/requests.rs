@@ -163,7 +163,7 @@ fn a_requested_review_has_the_results_of_the_checks(kind: Kind) {
 #[test]
 fn the_checks_of_a_review_have_the_setups_edits_on_both_sides() {
     let settings = "project: {name: web}
-workspace: {setup: 'touch made; echo set >edited; rm removed'}
+workspace: {setup: 'touch made; echo set >edited', refresh: 'rm -f removed'}
 checks: 'test -e made && grep -q set edited && test ! -e removed && test ! -e bad'
 ";
     let files = [(".stratavore.yaml", settings), ("edited", "first\n"), ("removed", "first\n")];
