@@ -56,7 +56,7 @@ pub use self::sources::{Comparison, compare, outdated};
 pub use self::suites::Suite;
 pub use self::tree::{FILE_BYTES_MAX, ReadFile};
 use self::tree::{Tree, is_within};
-pub use self::update::{Update, UpdateError};
+pub use self::update::{Update, UpdateError, with_failing_checks_listed};
 pub use self::versions::{Pin, read_version_files};
 
 /// `.stratavore.yaml` takes 16.

@@ -97,6 +97,28 @@ fn has_words(check: &project::Check, command: &str) -> bool {
     gates::split_command(own.trim()).0 == dir && own.contains(&format!(" {run} "))
 }
 
+/// Replaces checks, each given by its place, with entries for their suites under `not_run`. `None` if the layout is too unusual.
+#[must_use]
+pub fn with_failing_checks_listed(text: &str, failing: &[(usize, String)]) -> Option<String> {
+    let (workspace, checks) = parse(text).ok()?;
+    let mut expected = Meaning::of(&workspace, &checks);
+    let mut layout = Layout::new(text);
+    layout.nest_list(COMMANDS[0], COMMANDS[1]);
+    for at in (0..expected.checks.len()).rev() {
+        let Some((_, suite)) = failing.iter().find(|(place, _)| *place == at) else { continue };
+        layout.remove_item(&COMMANDS, at);
+        expected.checks.remove(at);
+        if expected.not_run.iter().all(|entry| entry.suite != *suite) {
+            let (entry, list) = (unrun_entry(suite, &Reason::Fails), layout.entry(&NOT_RUN));
+            layout.append(list, &unrun_item(&entry));
+            expected.not_run.push(entry);
+        }
+    }
+    let new = layout.text();
+    let (workspace, checks) = parse(&new).ok()?;
+    (Meaning::of(&workspace, &checks) == expected).then_some(new)
+}
+
 impl Proposal {
     /// The `existing` file with the sections that it lacks, the differences from its record, and a new record.
     pub fn update(&self, existing: &str) -> Result<Update, UpdateError> {

@@ -83,7 +83,7 @@ impl Steward<'_> {
         // A failure may still be excused, unless no report explains it.
         let may_pass = trial.findings.iter().all(|found| !found.has_failed() || found.report.is_some());
         trial.proof.passes_without_files =
-            extent.has_control && has_git && may_pass && self.passes_without_files(&trial.findings);
+            extent.has_control && has_git && may_pass && self.passes_without_files(extent, &trial.findings);
         trial
     }
 
@@ -117,7 +117,7 @@ impl Steward<'_> {
     }
 
     /// It ends at the first failure. A refresh would fail without the files too, so the servers stay as they are.
-    fn passes_without_files(&self, with_files: &[Finding]) -> bool {
+    fn passes_without_files(&self, extent: &Extent, with_files: &[Finding]) -> bool {
         say("trying it without the repository's files, where a check must fail");
         let tree = &self.start.tree;
         checks::run(REMOVE_SOURCES, tree, SCRIPT_TIMEOUT, &self.secrets);
@@ -128,8 +128,8 @@ impl Steward<'_> {
                 return true;
             };
             // Some runners exit with 0 when they find no test. A command that hides its exit code gets no such excuse.
-            let had_tests =
-                with_files.iter().any(|old| old.result.command == found.result.command && has_tests(old));
+            let had_tests = extent.settled_with_tests.contains(&index)
+                || with_files.iter().any(|old| old.result.command == found.result.command && has_tests(old));
             let has_lost_tests = had_tests && !has_tests(&found) && !found.result.command.contains("||");
             !found.has_failed() && !has_lost_tests
         })

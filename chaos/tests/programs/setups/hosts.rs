@@ -65,6 +65,19 @@ echo 'test "$(echo $(cat stamp))" = "proof proof"' >test.sh; git add .; git comm
 }
 
 #[test]
+fn a_lint_that_fails_without_any_change_does_not_undo_a_repair() {
+    let farm = laptop_farm();
+    let ci = "on: pull_request\njobs:\n  test:\n    steps: [{run: mkdir -p data}, {run: cp missing data/a}, {run: python3 -B -m unittest}]\n";
+    std::fs::write(farm.work().join(WORKFLOW), [ci, LINT_JOB].concat()).unwrap();
+    farm.laptop("touch BAD; echo data >.gitignore; git add .; git commit -qm lint");
+    farm.stub.teach(REPAIR, "run: sed -i 's/cp missing/cp price/' .stratavore.yaml ;; say: Done.");
+    farm.cli(&words("init --project web --yes")).ok().says(&["1 passed", "(sh lint.sh)", "does not run"]);
+    assert!(has_model_read(&farm, "no file has passed yet"));
+    let file = farm.laptop("cat .stratavore.yaml");
+    assert!(file.contains("cp price") && file.contains("- suite: ci.yml, job lint (sh lint.sh)"), "{file}");
+}
+
+#[test]
 fn the_environment_of_a_stored_setup_is_kept_warm() {
     let farm = stamped_farm();
     farm.laptop("echo 'test -s stamp' >test.sh; git commit -qam test");

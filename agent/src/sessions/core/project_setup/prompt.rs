@@ -98,9 +98,13 @@ impl<L: Lab> Setup<L> {
     }
 
     pub(super) fn next_message(&self) -> String {
+        let otherwise = if self.best.is_some() {
+            "if you change nothing, the best file so far is used"
+        } else {
+            "no file has passed yet, and without one the project's tasks are untested. List a suite that cannot pass under `checks.not_run`"
+        };
         format!(
-            "{NOTICE_MARK}Your file is not done. Repair it, and end your turn; if you change nothing, the best file so far is used. This \
-             is round {} of {ROUNDS}.\n\n{}",
+            "{NOTICE_MARK}Your file is not done. Repair it, and end your turn; {otherwise}. This is round {} of {ROUNDS}.\n\n{}",
             self.rounds + 1,
             self.describe_last_try()
         )

@@ -28,6 +28,8 @@ pub struct Extent {
     pub has_control: bool,
     /// The places of the checks that an earlier proof has settled, each with its place there.
     pub settled: Vec<(usize, usize)>,
+    /// The places of those in which tests have passed.
+    pub settled_with_tests: Vec<usize>,
     pub is_preview_settled: bool,
 }
 
@@ -140,6 +142,9 @@ impl Extent {
                 Some(now) if self.settled.iter().any(|(known, _)| *known == now) => {}
                 Some(now) if found.report.is_some() && (!found.has_failed() || is_explained(found)) => {
                     self.settled.push((now, before));
+                    if found.report.as_ref().is_some_and(|report| report.counts.passed > 0) {
+                        self.settled_with_tests.push(now);
+                    }
                 }
                 _ => {}
             }

@@ -32,7 +32,7 @@ impl<L: Lab> Setup<L> {
                     };
                     self.keep_if_proven();
                 }
-                return self.finish();
+                return self.end_repair();
             }
             Some(Err(why)) => {
                 self.last.proof = Proof::failed(format!("the repaired file is refused: {why}"));
@@ -64,9 +64,40 @@ impl<L: Lab> Setup<L> {
         }
     }
 
+    /// A lint or build that fails on the unchanged code must not cost the project the tests that the agent has made pass.
+    fn end_repair(&mut self) -> Step {
+        if self.best.is_none()
+            && let Some(draft) = self.without_failing_lints()
+        {
+            self.say_output(&self.last.proof.output.clone());
+            self.say("a check that already fails on the unchanged code cannot judge a task, so it is listed as not run");
+            self.last = Tried { is_by_agent: true, ..self.prove_strictly(draft) };
+            self.keep_if_proven();
+        }
+        self.finish()
+    }
+
+    /// `None` unless only gates without tests have failed in the agent's last file, and another check remains.
+    fn without_failing_lints(&self) -> Option<Draft> {
+        let Tried { draft, proof, is_by_agent } = &self.last;
+        let mut failing = Vec::new();
+        for (at, check) in draft.checks.checks().enumerate() {
+            if proof.failed_checks.contains(&check.command()) {
+                let own = self.suites.iter().filter(|suite| suite.checks_in(&draft.checks).contains(&check));
+                let suite = own.max_by_key(|suite| suite.is_test).filter(|suite| !suite.is_test)?;
+                failing.push((at, suite.name.clone()));
+            }
+        }
+        if !is_by_agent || failing.is_empty() || failing.len() == draft.checks.commands.len() {
+            return None;
+        }
+        let text = stratavore_proposal::with_failing_checks_listed(&draft.text, &failing)?;
+        Draft::parse(text, draft.new_files.clone()).ok()
+    }
+
     fn go_on(&mut self, may_go_on: bool, files: Files) -> Step {
         if !may_go_on || self.rounds >= ROUNDS {
-            return self.finish();
+            return self.end_repair();
         }
         if let Some(failure) = self.last.proof.failure.clone() {
             self.say_output(&self.last.proof.output.clone());
