@@ -177,7 +177,7 @@ impl Repo {
         format!("/attachments/{}", text(&reply.value()["uuid"]))
     }
 
-    /// The contents of the images that the product has put on the forge for a thread.
+    /// The contents of the images that the product has put on the forge for a pull request.
     pub fn images(&self, thread: u64) -> Vec<Vec<u8>> {
         if self.forge.kind() == Kind::GitLab {
             return self.in_gitlab(|project| project.images(thread));

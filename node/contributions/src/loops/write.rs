@@ -162,8 +162,8 @@ async fn send_while_claimed(
             .into()));
         }
         let sent = sending.as_mut().poll(context);
-        if sent.is_pending() {
-            let _: Poll<()> = renewals.as_mut().poll(context);
+        if sent.is_pending() && renewals.as_mut().poll(context).is_ready() {
+            unreachable!("the renewals never end");
         }
         sent
     })
