@@ -87,14 +87,14 @@ impl Project {
         if self.issues.contains_key(&iid) { "issues" } else { MERGE_REQUESTS }
     }
 
-    /// The uploads that a merge request shows. An issue can have the same number.
+    /// The uploads that a merge request shows, and does not merely name. An issue can have the same number.
     pub(crate) fn images(&mut self, iid: u64) -> Vec<Vec<u8>> {
         let thread = self.thread(MERGE_REQUESTS, iid);
         let texts = thread.written().map(|note| &note["body"]).chain([&thread.fields["description"]]);
         let texts = String::from_iter(texts.map(text));
         self.uploads
             .iter()
-            .filter(|(url, _)| texts.contains(*url))
+            .filter(|(url, _)| texts.contains(&format!("{url})")))
             .map(|(_, content)| content.clone())
             .collect()
     }
