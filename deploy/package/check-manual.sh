@@ -129,7 +129,7 @@ back_up() {
 restore_elsewhere() {
   inside node-1 'systemctl stop stratavored'
   cp -r node-1/var/backups node-4/var/
-  here install '--from newest'
+  here backup '--from newest'
   on big-1 moved-nodes 'stratavore-agent trust'
   until_so "the host has found the node" says 'ok .*sandboxed session' stratavore doctor --sessions
   # Now it has been told the private address.
