@@ -98,9 +98,10 @@ quick: packages cargo
 	@$(UP_BUILD) $(addprefix --bin ,$(PROGRAMS))
 	@chaos/tools/link-release.sh "$(UP_DIR)" $(PROGRAMS)
 
+# With JSON, `up` gives no advice of its own, so only the demo says what to type next.
 up: quick ## build, start a local cluster, run the demo
 	@case "$(UP_FLAGS)" in *--with-*) chaos/tools/packages.sh history ;; esac
-	@target/release/stratavore up $(UP) $(UP_FLAGS)
+	@target/release/stratavore up $(UP) $(UP_FLAGS) -o json >/dev/null
 	@chaos/demos/shell.sh target/release/stratavore
 
 demo: ## start the demo runner on a local cluster that is up
