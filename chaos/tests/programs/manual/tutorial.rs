@@ -8,7 +8,7 @@ use stratavore_chaos::sessions::{KEY, SessionFarm, real_agent};
 
 use super::path;
 use super::reader::Reader;
-use super::user::ends_with;
+use super::user::{BACKLOG, ends_with};
 
 /// Does what `make up` does after the build, on ports of the test's own and with the coding agents on the `PATH`.
 fn make_up() -> SessionFarm {
@@ -20,7 +20,10 @@ fn make_up() -> SessionFarm {
     farm.environment.push(("STRATAVORE_AGENT__PROGRAMS".into(), "git".into()));
     farm.up(&["--nodes", "3", "--agents", "2"]).ok();
     let demo = path("chaos/demos/shell.sh").canonicalize().unwrap();
-    run(farm.command(&demo).arg(farm.binaries().cli())).ok();
+    let advice = run(farm.command(&demo).arg(farm.binaries().cli())).ok().stdout;
+    let after_path = advice.split(farm.binaries().cli().to_str().unwrap()).skip(1);
+    let commands: Vec<_> = after_path.filter_map(|rest| rest.split_whitespace().next()).collect();
+    assert_eq!(commands, ["run", "attach", "status", "down"], "{advice}");
     // The harness looks at the cluster with this context, and the page uses the one that `up` has saved.
     let admin = farm.path("home/.local/state/stratavore/local/node-1/admin.yaml");
     std::fs::copy(admin, farm.path("admin.yaml")).unwrap();
@@ -88,15 +91,14 @@ printf 'audit=false\nupdate-notifier=false\n' >.npmrc
 echo 'module.exports = (title) => title.toLowerCase();' >slug.js
 echo 'require("assert").equal(require("../slug")("A"), "a");' >test/case.js
 git add .; git commit -qm first"#;
-const FIX: &str = r#"run: sed -i 's/Case()/&.replace(\/ +\/g, "-")/' slug.js ;; run: sed 's/"A"/"A b"/; s/"a"/"a-b"/' test/case.js >test/spaces.js ;; say: Spaces now become hyphens, and a new test covers that."#;
+pub(super) const FIX: &str = r#"run: sed -i 's/Case()/&.replace(\/ +\/g, "-")/' slug.js ;; run: sed 's/"A"/"A b"/; s/"a"/"a-b"/' test/case.js >test/spaces.js ;; say: Spaces now become hyphens, and a new test covers that."#;
 
-fn in_a_package(page: &str) -> (SessionFarm, Reader) {
+fn in_a_package(mut page: Reader) -> (SessionFarm, Reader) {
     let farm = make_up();
     farm.secret("ANTHROPIC_API_KEY", KEY);
     farm.secret("ANTHROPIC_BASE_URL", &farm.stub.url());
     farm.laptop(PACKAGE);
     farm.stub.teach("slugs must not have spaces", FIX);
-    let mut page = Reader::open(page);
     page.is_admin = false;
     page.directory = Some(farm.path("home/web"));
     (farm, page)
@@ -104,21 +106,21 @@ fn in_a_package(page: &str) -> (SessionFarm, Reader) {
 
 #[test]
 fn the_readme_examples() {
-    let (mut farm, mut page) = in_a_package("README.md");
+    let (mut farm, mut page) = in_a_package(Reader::above("README.md", BACKLOG));
     assert!(page.through(&mut farm, "stratavore run").contains("tests notice it? yes"));
     page.finish(&mut farm);
 }
 
 #[test]
 fn the_page_on_init() {
-    let (mut farm, page) = in_a_package("docs/guides/init.md");
+    let (mut farm, page) = in_a_package(Reader::open("docs/guides/init.md"));
     assert!(page.finish(&mut farm).contains("wrote .stratavore.yaml"));
 }
 
 #[test]
 fn the_page_on_run() {
-    let (mut farm, mut page) = in_a_package("docs/guides/run.md");
-    farm.laptop("echo 'checks: npm test' >~/web/.stratavore.yaml");
+    let (mut farm, mut page) = in_a_package(Reader::open("docs/guides/run.md"));
+    farm.laptop("printf 'checks: npm test\\nquotas: {max_cost_per_task: 25}\\n' >~/web/.stratavore.yaml");
     assert!(page.through(&mut farm, "stratavore run").contains("web-1: succeeded"));
     page.finish(&mut farm);
 }

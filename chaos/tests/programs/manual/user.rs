@@ -11,6 +11,10 @@ use stratavore_chaos::terminal::Terminal;
 use stratavore_test_forge::{CiState, TestForge};
 
 use super::reader::Reader;
+use super::tutorial::FIX;
+
+/// The README's examples need a forge from this heading on.
+pub(super) const BACKLOG: &str = "## From a backlog to pull requests";
 
 /// Starts a farm whose simulated laptop has a repository for the project `web`, with uncommitted work.
 pub(super) fn laptop(hosts: usize) -> SessionFarm {
@@ -68,11 +72,10 @@ fn from_a_laptop_to_the_farm_and_back() {
     page.finish(farm);
 }
 
-#[test]
-fn from_an_issue_to_a_pull_request() {
+/// Follows the page until it has connected a repository with these files.
+fn connected(page: &mut Reader, files: &[(&str, &str)]) -> ForgeFarm {
     let (farm, forge) = (SessionFarm::with_real_agents(Plan::default(), 1), TestForge::gitea());
-    let (repo, mut page) =
-        (forge.create_repo("web", &[("README", "first\n")]), Reader::open("docs/guides/pull-request.md"));
+    let repo = forge.create_repo("web", files);
     page.means("https://git.example.com/owner/web.git", &repo.git_url());
     let mut all = ForgeFarm { farm, forge, repo };
     page.typing(&mut all.farm, "secrets set", KEY);
@@ -81,6 +84,42 @@ fn from_an_issue_to_a_pull_request() {
     }
     page.typing(&mut all.farm, "forge connect", &all.forge.token());
     all.line("forge set web --poll 1s");
+    all
+}
+
+#[test]
+fn the_readmes_backlog() {
+    let files = [
+        (".stratavore.yaml", "checks: node --test\n"),
+        ("slug.js", "module.exports = (title) => title.toLowerCase();\n"),
+        ("test/case.js", "require(\"assert\").equal(require(\"../slug\")(\"A\"), \"a\");\n"),
+    ];
+    let mut page = Reader::below("README.md", BACKLOG);
+    let mut all = connected(&mut page, &files);
+    all.line("forge set web --ci-wait 1ms");
+    let add = |name: &str, body: &str, expected: &str| {
+        format!(
+            r#"run: echo 'module.exports = (title) => {body};' >{name}.js ;; run: echo 'require("assert").equal(require("../{name}")("A b"), {expected});' >test/{name}.js"#
+        )
+    };
+    // The second test expects the spaces that the first change removes.
+    let issues = [
+        ("Slugs must not have spaces", FIX.to_owned()),
+        ("Link to posts", add("link", r#"encodeURI(require("./slug")(title))"#, r#""a%20b""#)),
+        ("Count words", add("words", r#"title.split(" ").length"#, "2")),
+    ];
+    let [slugs, links, words] = issues.map(|(title, script)| all.assign(title, &script).1);
+    for (one, other) in [(&slugs, &links), (&links, &slugs)] {
+        all.await_pull(one, "ready", &format!("fails together with #{}", all.await_ready(other).number));
+    }
+    all.await_pull(&words, "ready", "passes on main");
+    assert_eq!(page.finish(&mut all.farm).matches("fails together").count(), 2);
+}
+
+#[test]
+fn from_an_issue_to_a_pull_request() {
+    let mut page = Reader::open("docs/guides/pull-request.md");
+    let mut all = connected(&mut page, &[("README", "first\n")]);
     let (_, name) = all.assign("Add a licence", "run: echo MIT >LICENSE");
     all.await_pull(&name, "draft", "");
     all.repo.post_ci(&all.repo.pulls()[0].head, "test", CiState::Passed, "");
