@@ -21,7 +21,8 @@ fn make_up() -> SessionFarm {
     farm.up(&["--nodes", "3", "--agents", "2"]).ok();
     let demo = path("chaos/demos/shell.sh").canonicalize().unwrap();
     let advice = run(farm.command(&demo).arg(farm.binaries().cli())).ok().stdout;
-    let after_path = advice.split(farm.binaries().cli().to_str().unwrap()).skip(1);
+    let cli = farm.binaries().cli();
+    let after_path = advice.split(cli.to_str().unwrap()).skip(1);
     let commands: Vec<_> = after_path.filter_map(|rest| rest.split_whitespace().next()).collect();
     assert_eq!(commands, ["run", "attach", "status", "down"], "{advice}");
     // The harness looks at the cluster with this context, and the page uses the one that `up` has saved.
