@@ -18,7 +18,7 @@ const METHODS: &str = "AnswerQuestion CreateProject ExplainRunner GetBill GetCon
     AddChannel ListChannels ListDevices ListUsers RemoveChannel RemoveDevice TestChannel UseStore
     ClearEnvironments ListEnvironments ListPools ListPreviews ListPulls ListSchedules RemoveSchedule ResolveLaunch UpdateProject
     ListDestinations SetBudget ResetBudget SetQuota SetHostCordon DrainHost DeclareHostDead RemoveHost CreateToken SetRoles
-    RemoveUser RemoveProject ConnectForge DisconnectForge";
+    RemoveUser RemoveProject ConnectForge DisconnectForge SetRunnerPause ListTokens RevokeToken";
 
 /// Schemas that the page reads from something else than these methods.
 const FURTHER_SCHEMAS: [&str; 1] = ["Roles"];

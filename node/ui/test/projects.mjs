@@ -72,7 +72,7 @@ async function change(page) {
 
 async function unknown(page) {
   await go(page, "#/projects/notes");
-  await sees(page, "stratavore forge connect notes");
+  await sees(page, "Pull requests need a connected forge");
   await sees(page, "No host has a warm environment");
   await inspect(page, "project-new");
   await page.route(/rpc\/(ListPulls|GetOutcomes|ListSchedules|ListPools)/, (route) => route.abort());

@@ -86,6 +86,8 @@ async function mistypeAndRetry(page) {
   await inspect(page, "team-edit-project");
   await confirm(page, "Save");
   await press(page, "Connect its forge");
+  // That token was entered for another address.
+  assert.equal(await field(page, "Token").inputValue(), "");
   await field(page, "Token").fill(token);
   await field(page, "Kind").selectOption("gitea");
   await confirm(page, "Connect");

@@ -62,12 +62,30 @@ fn an_interruption_a_drain_a_lost_host_and_a_rate_limit_are_explained() {
 }
 
 #[test]
+fn advice_leads_to_the_control_that_ends_the_wait() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.project("web");
+    drive(&farm, &farm.endpoints(), "controls", &[]);
+}
+
+#[test]
 fn a_retry_keeps_all_that_a_task_from_the_command_line_was_given() {
     let files = [("README", "first\n")];
     let farm = ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::github(), &files);
     farm.laptop("git init -q; git commit -q --allow-empty -m first; echo mine >local");
     let colleague = crate::roles::person(&farm, "colleague", "--as developer");
     drive(&farm, &farm.endpoints(), "retry", &[&colleague.to_string_lossy()]);
+}
+
+#[test]
+fn a_failed_setup_leaves_the_inbox_when_the_next_begins() {
+    stratavore_needs::require_programs(&["bwrap"]);
+    let sessions = SessionFarm::start(Plan::default().auto_setup(), 1);
+    let farm = ForgeFarm::start(sessions, TestForge::github(), &[("README", "first\n")]);
+    for (name, value) in farm.login() {
+        farm.secret(&name, &value);
+    }
+    drive(&farm, &farm.endpoints(), "setup-again", &[&farm.repo.git_url().replace("/web", "/missing")]);
 }
 
 #[test]

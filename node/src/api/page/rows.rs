@@ -36,7 +36,14 @@ impl Key {
         let Self::Session(id) = self else { return Vec::new() };
         let Some(session) = state.session(id) else { return Vec::new() };
         let checked_task = session.spec.check_run().map(|run| run.task);
-        session.relatives(state).into_iter().chain(checked_task).map(Self::Session).collect()
+        let mut ids = session.relatives(state);
+        ids.extend(checked_task);
+        // Only a project's newest setup task can need a person.
+        if session.spec.setup_order().is_some() {
+            let of_project = state.sessions().filter(|other| other.project == session.project);
+            ids.extend(of_project.filter(|other| other.spec.setup_order().is_some()).map(|other| other.id));
+        }
+        ids.into_iter().map(Self::Session).collect()
     }
 
     /// Builds an [`Entry`]: the row, and the data that decides who can see it. Returns `None` if the session or runner no longer

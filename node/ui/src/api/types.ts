@@ -135,6 +135,9 @@ export interface Answers {
   RemoveProject: RemoveProjectResponse;
   ConnectForge: ConnectForgeResponse;
   DisconnectForge: DisconnectForgeResponse;
+  SetRunnerPause: SetRunnerPauseResponse;
+  ListTokens: ListTokensResponse;
+  RevokeToken: RevokeTokenResponse;
 }
 
 export interface ArchiveSessionRequest {
@@ -1172,6 +1175,13 @@ export interface ListTestsResponse {
   total: number;
 }
 
+export interface ListTokensRequest {
+}
+
+export interface ListTokensResponse {
+  tokens: TokenInfo[];
+}
+
 export interface ListUsersRequest {
 }
 
@@ -1797,6 +1807,9 @@ export interface Requests {
   RemoveProject: RemoveProjectRequest;
   ConnectForge: ConnectForgeRequest;
   DisconnectForge: DisconnectForgeRequest;
+  SetRunnerPause: SetRunnerPauseRequest;
+  ListTokens: ListTokensRequest;
+  RevokeToken: RevokeTokenRequest;
 }
 
 export interface ResetBudgetRequest {
@@ -1857,6 +1870,15 @@ export interface ResumeChoices {
   cost_limit_micro_usd?: number;
   fresh: boolean;
   model?: string;
+}
+
+export interface RevokeTokenRequest {
+  request_id: string;
+  token_id: string;
+}
+
+export interface RevokeTokenResponse {
+  token?: TokenInfo;
 }
 
 export interface Roles {
@@ -2213,6 +2235,16 @@ export interface SetRolesRequest {
 export interface SetRolesResponse {
   notes: string[];
   user?: User;
+}
+
+export interface SetRunnerPauseRequest {
+  paused: boolean;
+  request_id: string;
+  runner: string;
+}
+
+export interface SetRunnerPauseResponse {
+  runner?: Runner;
 }
 
 export interface SetSecretRequest {

@@ -4,6 +4,7 @@ import type { OverviewRow } from "../api/types";
 import { number } from "../format";
 import { GROUP_NAMES, groupOf, GROUPS, kindOf, type Group, type Tone } from "../state/groups";
 import type { Item } from "../state/live";
+import { withControls } from "../text/commands";
 import { plain } from "../text/plain";
 import { Badge } from "./small";
 
@@ -33,7 +34,8 @@ export const reasonOf = (row: OverviewRow): string =>
 
 /** One line for a list. A plain runner's is an error, and a question names a command, so neither is Markdown. */
 export function summaryOf(row: OverviewRow): string {
-  const text = reasonOf(row) || row.detail;
+  const reason = reasonOf(row);
+  const text = reason.includes("`stratavore ") ? withControls(reason) : reason || row.detail;
   return row.session && row.state !== "waiting" ? plain(text) : text;
 }
 

@@ -4,10 +4,11 @@ import type { ComponentChildren } from "preact";
 import type { Failure } from "../api/http";
 import { moment, number, sentence, span } from "../format";
 import type { Tone } from "../state/groups";
-import { now } from "../state/live";
+import { now, rows } from "../state/live";
 import { isDeveloper } from "../state/me";
 import type { Query } from "../state/query";
-import { parameter, setParameter } from "../state/route";
+import { parameter, route, setParameter } from "../state/route";
+import { piecesOf } from "../text/commands";
 import { Icon, type IconName } from "./Icon";
 
 interface Children {
@@ -79,7 +80,13 @@ export function Empty({ icon, title, children }: Children & { icon: IconName; ti
 
 /** A message of the node, which puts commands between backticks. */
 export function Prose({ text }: { text: string }) {
-  return <>{text.split("`").map((part, at) => (at % 2 ? <code>{part}</code> : part))}</>;
+  const [place, id = ""] = route.peek().path;
+  const pieces = piecesOf(text, place === "projects" ? id : rows.peek().get(id)?.project);
+  return (
+    <>
+      {pieces.map(({ text, isCode, href }) => (href ? <a href={href}>{text}</a> : isCode ? <code>{text}</code> : text))}
+    </>
+  );
 }
 
 /** Where a person can see or remove the cause of a refusal, by its reason. */

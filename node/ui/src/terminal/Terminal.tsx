@@ -5,6 +5,7 @@ import { visible } from "../state/live";
 import { narrow } from "../state/screen";
 import { Attachment, type Status } from "./attachment";
 import { emulator } from "./emulator";
+import "../style/terminal.css";
 
 /** Label, name, and the bytes; an arrow has only its last one. */
 const KEYS = [

@@ -1,6 +1,7 @@
 import type { BillLine, Budget } from "../api/types";
 import { capital, compact, count, dollars, moment, span, tokens } from "../format";
 import { lazy } from "../parts/lazy";
+import { Paged } from "../parts/Paged";
 import { Badge, Choice, Empty, Heading, Loaded, Meter, Problem, Table } from "../parts/small";
 import { UsageTable } from "../parts/UsageTable";
 import { budgetId, heldByBudget } from "../state/groups";
@@ -14,7 +15,6 @@ import { Quotas } from "./farm/quotas";
 const Chart = lazy(() => import("../parts/Chart").then((module) => module.Chart));
 
 const DAY_MS = 86_400_000;
-const BUDGETS_MAX = 60;
 const WHEN = { topics: ["budget"], every: 10_000 };
 const ACTIONS: Record<string, string> = { park: "sessions wait", stop: "sessions stop", warn: "it only warns" };
 
@@ -34,21 +34,15 @@ export function Budgets() {
           shown.length === 0 ? (
             <p class="note">No budget limits the spending yet.{!isOperator() && " An operator can set one."}</p>
           ) : (
-            <>
-              <div class="grid">
-                {shown
-                  .toSorted((a, b) => heldCount(b) - heldCount(a) || share(b) - share(a))
-                  .slice(0, BUDGETS_MAX)
-                  .map((budget) => (
+            <Paged items={shown.toSorted((a, b) => heldCount(b) - heldCount(a) || share(b) - share(a))} first={60}>
+              {(shown) => (
+                <div class="grid">
+                  {shown.map((budget) => (
                     <BudgetCard key={budgetId(budget)} budget={budget} />
                   ))}
-              </div>
-              {shown.length > BUDGETS_MAX && (
-                <p class="quiet">
-                  These are the {BUDGETS_MAX} fullest. All of them: <code>stratavore budget status</code>
-                </p>
+                </div>
               )}
-            </>
+            </Paged>
           )
         }
       </Loaded>
@@ -64,7 +58,8 @@ function BudgetCard({ budget }: { budget: Budget }) {
   const show = budget.unit === "tokens" ? compact : dollars;
   const endsAt = spent > 0 ? since + ((now.value - since) * amount) / spent : Infinity;
   const held = heldCount(budget);
-  const isShort = !exhausted && held === 0 && endsAt < until;
+  // A total has no beginning to measure a rate from, and no end to fall short of.
+  const isShort = budget.period !== "total" && !exhausted && held === 0 && endsAt < until;
   return (
     <section class="card padded budget">
       <header>

@@ -6,6 +6,7 @@ import { count } from "../format";
 import { Icon } from "../parts/Icon";
 import { Loaded } from "../parts/small";
 import { useQuery } from "../state/query";
+import "../style/first-steps.css";
 
 function isInstalled({ command: [program] }: CodingAgent, hosts: Host[]): boolean {
   return hosts.some(({ features }) => features.some((feature) => feature.split(/[=@ ]/)[0] === `program:${program}`));

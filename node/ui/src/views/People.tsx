@@ -4,7 +4,7 @@ import { Age, Badge, Empty, Filter, Heading, Loaded, Table } from "../parts/smal
 import { me } from "../state/me";
 import { useQuery } from "../state/query";
 import { parameter } from "../state/route";
-import { Invite, PersonActions } from "./farm/people";
+import { Invitations, Invite, PersonActions } from "./farm/people";
 
 export function People() {
   const query = useQuery("ListUsers", {}, { topics: ["user"], every: 30_000 });
@@ -44,6 +44,7 @@ export function People() {
           />
         )}
       </Loaded>
+      <Invitations />
       <p class="quiet">
         With single sign-on, roles follow the groups at the provider, and you can give further ones here.
       </p>

@@ -12,7 +12,7 @@ function base32(bytes: Uint8Array): string {
 }
 
 /** Returns the command with which the person logs in, and until when it works. */
-export async function invite(roles: Roles, ttl_ms: number): Promise<{ command: string; until: number }> {
+export async function invite(roles: Roles, ttl_ms: number, name: string): Promise<{ command: string; until: number }> {
   if (!crypto.subtle)
     throw new Failure("a page without TLS cannot make a token", "open it with `stratavore ui`", "FAILED_PRECONDITION");
   const secret = crypto.getRandomValues(new Uint8Array(16));
@@ -21,6 +21,14 @@ export async function invite(roles: Roles, ttl_ms: number): Promise<{ command: s
   const request = { role: "ROLE_USER", roles, ttl_ms, token_id, secret_sha256, pins_answer: true } as const;
   const { token, cluster_id, ca_pin, join_addresses } = await change("CreateToken", request);
   const text = ["svt1.user", cluster_id.slice(0, 8), base32(fromBase64(ca_pin)), token_id, base32(secret)].join(".");
-  const login = joinCommand(["stratavore", "login", "--server", join_addresses.join(), "--token-file", "-"]);
+  const login = joinCommand([
+    "stratavore",
+    "login",
+    "--server",
+    join_addresses.join(),
+    "--token-file",
+    "-",
+    ...(name ? ["--user", name] : []),
+  ]);
   return { command: `echo '${text}' | ${login}`, until: token!.expires_at_unix_ms };
 }

@@ -2,14 +2,15 @@
 
 import { change } from "../../api/http";
 import type { User } from "../../api/types";
-import { moment, rolesText } from "../../format";
+import { moment, person, rolesText } from "../../format";
 import { FormDialog, Opens, useFields } from "../../parts/Ask";
 import { Dialog } from "../../parts/Dialog";
+import { Age, Problem, Section, Table } from "../../parts/small";
 import { me } from "../../state/me";
 import { useQuery } from "../../state/query";
 import { provider } from "../../state/signOn";
 import { SignInAgain, useIsRecent } from "../settings/RecentSignIn";
-import { Field, Options } from "../start/Field";
+import { Field, Options, VERBATIM } from "../start/Field";
 import { invite } from "./invitation";
 
 const ROLES = { viewer: "Viewer", developer: "Developer", operator: "Operator", admin: "Admin" };
@@ -73,11 +74,11 @@ function ThroughProvider() {
 }
 
 function Invitation({ close }: { close(): void }) {
-  const [{ role, project, hours }, bind] = useFields({ role: "developer", project: "", hours: "24" });
+  const [{ name, role, project, hours }, bind] = useFields({ name: "", role: "developer", project: "", hours: "24" });
   const isRecent = useIsRecent();
   const submit = async () => {
     const roles = project ? { global: "", projects: { [project]: role } } : { global: role, projects: {} };
-    const { command, until } = await invite(roles, Number(hours) * 3_600_000);
+    const { command, until } = await invite(roles, Number(hours) * 3_600_000, name.trim());
     return (
       <>
         <p>
@@ -105,6 +106,9 @@ function Invitation({ close }: { close(): void }) {
   return (
     <FormDialog title="Invite a person" verb="Make the invitation" submit={submit} close={close}>
       <ThroughProvider />
+      <Field label="Name" hint="Their command asks for it. Without one, it asks for their login on their own machine.">
+        <input {...VERBATIM} {...bind("name")} />
+      </Field>
       <RoleFields bind={bind} roles={ROLES} />
       <Field label="Valid for">
         <select {...bind("hours")}>
@@ -112,6 +116,41 @@ function Invitation({ close }: { close(): void }) {
         </select>
       </Field>
     </FormDialog>
+  );
+}
+
+/** Those that somebody could still use. */
+export function Invitations() {
+  const query = useQuery("ListTokens", {}, { topics: ["token", "user"], every: 10_000 });
+  const open = query.data?.tokens.filter(({ role, state }) => role === "ROLE_USER" && state === "unused") ?? [];
+  if (open.length === 0) return <Problem failure={query.failure} />;
+  return (
+    <Section title="Open invitations" total={open.length}>
+      <Table
+        label="Open invitations"
+        columns={["Roles", "Made", "Valid until", "Actions"]}
+        rows={open.map(({ id, roles, created_by, created_at_unix_ms, expires_at_unix_ms }) => [
+          rolesText(roles),
+          <span>
+            <Age at={created_at_unix_ms} ago /> by {person(created_by)}
+          </span>,
+          moment(expires_at_unix_ms),
+          <Opens key={id} label="Withdraw" of={`invitation ${id}`}>
+            {(close) => (
+              <FormDialog
+                title="Withdraw the invitation?"
+                verb="Withdraw"
+                isDanger
+                submit={() => change("RevokeToken", { token_id: id }).then(query.refresh)}
+                close={close}
+              >
+                <p>Nobody can join with it any more.</p>
+              </FormDialog>
+            )}
+          </Opens>,
+        ])}
+      />
+    </Section>
   );
 }
 

@@ -11,6 +11,7 @@ import { isAdmin, isDeveloper, isOperator } from "../../state/me";
 import { useQuery } from "../../state/query";
 import { go, parameter, setParameter } from "../../state/route";
 import { Field, Options, Tick, VERBATIM } from "../start/Field";
+import { newGitToken, storeGitToken } from "./create";
 
 const FORGES = { "": "Find out from the URL", github: "GitHub", gitlab: "GitLab", gitea: "Gitea" };
 
@@ -30,6 +31,9 @@ export function Manage({ project, onChange }: { project: Project; onChange(): vo
         <button onClick={() => setParameter("edit", "1")}>{isOperator(name) ? "Edit" : "Git token"}</button>
       )}
       {parameter("edit") && <Edit project={project} close={() => (setParameter("edit", ""), onChange())} />}
+      <a class="button" href={`#/projects/${name}/keys`}>
+        Keys
+      </a>
       {isOperator(name) && repository && forges && (
         <Opens label={forge ? "Replace the forge's token" : "Connect its forge"}>
           {(close) => <Connect project={project} forge={forge} close={close} />}
@@ -65,16 +69,15 @@ function Edit({ project: { name, repository, path }, close }: Props) {
   const edited = (field: keyof typeof present) => (values[field] === present[field] ? undefined : values[field].trim());
   const submit = async () => {
     const [url, branch, path, token] = [edited("url"), edited("branch"), edited("path"), edited("token")];
-    const secret = { project: name, name: "GIT_TOKEN" };
     // In this order, no token goes to a server that it was not meant for.
-    if (dropsToken) await change("SetSecret", secret);
+    if (dropsToken) await change("SetSecret", { project: name, name: "GIT_TOKEN" });
     if ((url ?? branch ?? path) !== undefined)
       await change("UpdateProject", {
         project: name,
         path,
         repository: (url ?? branch) === undefined ? undefined : { url, branch },
       });
-    if (token) await change("SetSecret", { ...secret, value: token });
+    if (token) await storeGitToken(name, values.url.trim(), token);
   };
   return (
     <FormDialog title={`Edit ${name}`} verb="Save" submit={submit} close={close}>
@@ -102,7 +105,12 @@ function Edit({ project: { name, repository, path }, close }: Props) {
 }
 
 function Connect({ project, forge, close }: Props & { forge?: Forge }) {
-  const [{ secret, kind, api }, bind] = useFields({ secret: "", kind: forge?.kind ?? "", api: forge?.api_url ?? "" });
+  const proposed = forge ? "" : newGitToken(project);
+  const [{ secret, kind, api }, bind] = useFields({
+    secret: proposed,
+    kind: forge?.kind ?? "",
+    api: forge?.api_url ?? "",
+  });
   const submit = async () => {
     const request = { project: project.name, secret: secret.trim(), kind, api_url: api.trim() };
     const { forge, notes } = await change("ConnectForge", request);
@@ -121,7 +129,10 @@ function Connect({ project, forge, close }: Props & { forge?: Forge }) {
   };
   return (
     <FormDialog title={`Connect the forge of ${project.name}`} verb="Connect" submit={submit} close={close}>
-      <Field label="Token" hint="Of an account that may push to the repository. Pull requests are opened in its name.">
+      <Field
+        label="Token"
+        hint={`${proposed && secret === proposed ? "This is the git token that you have just stored. Its account must be allowed to push" : "Of an account that may push"} to the repository. Pull requests are opened in its name.`}
+      >
         <input required type="password" {...VERBATIM} {...bind("secret")} />
       </Field>
       <Field label="Kind">

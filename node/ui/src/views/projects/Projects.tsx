@@ -10,6 +10,8 @@ import { loaded, type Item } from "../../state/live";
 import { me } from "../../state/me";
 import { useQuery } from "../../state/query";
 import { parameter, route } from "../../state/route";
+import { NewProject } from "./create";
+import { Keys } from "./Keys";
 import { ProjectView, sourceOf } from "./Project";
 import "../../style/projects.css";
 
@@ -23,7 +25,8 @@ const byProject = computed(() => {
 });
 
 export function Projects() {
-  const name = route.value.path[1];
+  const [, name, part] = route.value.path;
+  if (name && part === "keys") return <Keys key={name} project={name} />;
   return name ? (
     <ProjectView key={name} name={name}>
       <Activity project={name} />
@@ -43,12 +46,16 @@ function List() {
     <div class="view">
       <Heading title="Projects">
         <Filter label="Filter projects" />
+        <NewProject />
       </Heading>
       <Loaded query={query}>
         {({ projects }) =>
           projects.length === 0 ? (
             <Empty icon="projects" title={me.value?.roles.global ? "No projects yet" : "You have a role in no project"}>
-              <p>A project is a repository or a directory in which sessions work. Its first session makes it.</p>
+              <p>
+                A project is a repository or a directory in which sessions work. The form for a new task can create one
+                too.
+              </p>
               <NewSession />
             </Empty>
           ) : found.length === 0 ? (

@@ -4,10 +4,10 @@ import { capital, reference, revealed } from "../../format";
 import { Paged } from "../../parts/Paged";
 import { Age, Choice, Loaded, NeedsDeveloper, Problem, Prose, Section } from "../../parts/small";
 import { rows } from "../../state/live";
-import { isDeveloper } from "../../state/me";
+import { isDeveloper, isOperator } from "../../state/me";
 import { useQuery } from "../../state/query";
 import { parameter } from "../../state/route";
-import { Link, Mark } from "../session/Work";
+import { Link, Mark, pullState } from "../session/Work";
 
 /** The node lists by id, so the newest can be on any page. */
 async function readAll(request: Sparse<ListPullsRequest>, options: Options): Promise<ListPullsResponse> {
@@ -49,7 +49,7 @@ export function Pulls({ project }: { project: string }) {
   );
   const hint = forge
     ? `The label \`${forge.label}\` on an issue of ${forge.repository} starts one.`
-    : `\`stratavore forge connect ${project}\` connects the project to its forge.`;
+    : `Pull requests need a connected forge. ${isOperator(project) ? "“Connect its forge” above" : "An operator"} can set that up.`;
   // Names are used again, also in other projects.
   const sessions = new Map([...rows.value.values()].flatMap(({ pull, id }) => (pull ? [[pull.id, id]] : [])));
   return (
@@ -89,7 +89,7 @@ function Entry({ pull, session }: { pull: Pull; session?: string }) {
       <div>
         <p class="chips">
           <bdi class="name">{revealed(pull.title || pull.session)}</bdi>
-          <Mark of="" state={pull.state} />
+          <Mark of="" state={pullState(pull)} />
           <Mark of="CI" state={pull.ci} />
           <Mark of="" state={pull.review} />
         </p>

@@ -37,6 +37,7 @@ function buttonsOf(row: Item, session: Session | undefined, idFor: (what: string
   const url = row.pull?.url ?? "";
   return {
     stop: { label: "Stop" },
+    unpause: { label: "Unpause", run: () => change("SetRunnerPause", { runner: row.runner, paused: false }) },
     edit: { label: "Edit and retry", run: async () => editAndRetry(session!) },
     key: { label: "Set a key", href: "#/settings" },
     repository: { label: "Repository and git token", href: repositoryAddress(row.project) },

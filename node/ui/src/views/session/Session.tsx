@@ -14,7 +14,6 @@ import { reasonOf, StatusBadge, toneOf } from "../../parts/Status";
 import { groupOf, GROUPS, kindOf } from "../../state/groups";
 import { loaded, rows, type Item } from "../../state/live";
 import { isDeveloper } from "../../state/me";
-import { launchNotes } from "../../state/notes";
 import { useQuery } from "../../state/query";
 import { openQuestions } from "../../state/questions";
 import { cameFrom, route } from "../../state/route";
@@ -23,6 +22,7 @@ import { isSandboxed, levelOf } from "../start/isolation";
 import { Actions } from "./Actions";
 import { Costs } from "./Costs";
 import { Details } from "./Details";
+import { LaunchNotes } from "./LaunchNotes";
 import { useCostLimit } from "./limit";
 import { Order } from "./Order";
 import { Preview } from "./Preview";
@@ -98,6 +98,9 @@ function Known({ row }: { row: Item }) {
   // A session that waits for a budget keeps its process for a while, and so its terminal.
   const parked = useQuery("GetRunner", row.state === "parked" ? { runner: row.runner } : undefined, { after: row });
   const isQueued = row.is_queued && !(row.state === "parked" && parked.data?.runner?.host);
+  const explainsWait = isQueued && (tab === "terminal" || (tab === "conversation" && row.turns === 0));
+  const isExplained =
+    (question && row.held_by) || (kindOf(row) === "waiting_for_host" && (explainsWait || tab === "details"));
   const isSealed = session?.spec && isSandboxed(levelOf(session.spec.isolation));
   // On a phone, the conversation gets the room of all that needs no decision.
   const isFolded = narrow.value && tab === "conversation" && row.stage !== "needs_you";
@@ -142,14 +145,8 @@ function Known({ row }: { row: Item }) {
         {mayUse && <Actions row={row} session={session} isFolded={isFolded} />}
       </div>
 
-      {!(question && row.held_by) && <Reason row={row} whole={session?.status_reason} />}
-      {launchNotes.value.id === row.id &&
-        row.live &&
-        launchNotes.value.notes.map((note) => (
-          <p key={note} class="note waiting">
-            <Prose text={sentence(revealed(note))} />
-          </p>
-        ))}
+      {!isExplained && <Reason row={row} whole={session?.status_reason} />}
+      <LaunchNotes row={row} />
       <Order row={row} />
       <nav class="tabs" aria-label="Session">
         {tabs.map((name) => (
@@ -172,7 +169,7 @@ function Known({ row }: { row: Item }) {
       {isSealed && <Refused row={row} />}
       {question && <QuestionCard key={question.id} question={question} gone={false} />}
       {!tab && <Loading />}
-      {(tab === "terminal" || (tab === "conversation" && row.turns === 0)) && isQueued && (
+      {explainsWait && (
         <section class="card padded pane" tabIndex={0}>
           <h2>It waits to start</h2>
           <Explanation runner={row.runner} hasRemedy={Boolean(row.held_by)} />
@@ -207,7 +204,7 @@ function Badges({ row }: { row: Item }) {
 }
 
 /** Other parts of the page explain these reasons. */
-const SHOWN_ELSEWHERE = ["plan", "predecessors", "pull_stuck", "waiting_for_host"];
+const SHOWN_ELSEWHERE = ["plan", "predecessors", "pull_stuck"];
 
 /** A row has only the beginning of a long reason, and the session has the `whole`. */
 function Reason({ row, whole }: { row: Item; whole?: StatusReason }) {

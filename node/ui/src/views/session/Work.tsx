@@ -1,7 +1,8 @@
 // What has become of a session's work: its issue, pull request, checks and overlaps.
 
+import type { Pull } from "../../api/types";
 import { count, reference, revealed } from "../../format";
-import { Badge } from "../../parts/small";
+import { Badge, Prose } from "../../parts/small";
 import { kindOf, type Tone } from "../../state/groups";
 import type { Item } from "../../state/live";
 import { isBehind, parentOf } from "../../state/merging";
@@ -35,6 +36,10 @@ export function Mark({ of, state }: { of: string; state?: string }) {
   const words = state === "fails_on_base" ? "fail on the base too" : state?.replace("_", " ");
   return state ? <Badge tone={TONES[state] ?? "resting"}>{`${of} ${words}`.trim()}</Badge> : null;
 }
+
+/** Until it is opened, "working" would describe the task, which may only be waiting. */
+export const pullState = (pull?: Pull): string | undefined =>
+  pull?.state === "working" && !pull.number ? "planned" : pull?.state;
 
 const PROOFS: Record<string, [Tone, string]> = {
   needs_review: ["waiting", "needs review"],
@@ -98,7 +103,7 @@ export function WorkMarks({ row }: { row: Item }) {
       {edited_tests && <Badge tone="waiting">edited tests</Badge>}
       {attempt_of && <Badge tone={chosen ? "good" : "resting"}>{chosen ? "chosen" : "attempt"}</Badge>}
       {pull && (
-        <Mark of={pull.number ? reference(pull) : pull.issue ? `issue #${pull.issue}` : "PR"} state={pull.state} />
+        <Mark of={pull.number ? reference(pull) : pull.issue ? `issue #${pull.issue}` : "PR"} state={pullState(pull)} />
       )}
       {!(pull && checks === "passed") && kindOf(row) !== "checks_failed" && <Mark of="checks" state={checks} />}
       {open?.ci !== "passed" && <Mark of="CI" state={open?.ci} />}
@@ -118,8 +123,19 @@ export function Work({ row, onlyOverlaps }: { row: Item; onlyOverlaps: boolean }
           {pull && pull.issue > 0 && pull.issue !== pull.number && (
             <Link url={pull.issue_url} text={`Issue #${pull.issue}`} />
           )}
-          {pull && <Link url={pull.url} text={pull.number ? `Pull request ${reference(pull)}` : "No pull request"} />}
-          <Mark of="" state={pull?.state} />
+          {pull && (
+            <Link
+              url={pull.url}
+              text={
+                pull.number
+                  ? `Pull request ${reference(pull)}`
+                  : pullState(pull) === "planned"
+                    ? "Pull request"
+                    : "No pull request"
+              }
+            />
+          )}
+          <Mark of="" state={pullState(pull)} />
           <Mark of="checks" state={checks} />
           <Mark of="CI" state={pull?.ci} />
           <Mark of="" state={pull?.review} />
@@ -127,7 +143,9 @@ export function Work({ row, onlyOverlaps }: { row: Item; onlyOverlaps: boolean }
       )}
       {pull?.detail && (
         <p class={pull.state === "stuck" ? "note waiting" : "quiet"}>
-          <bdi>{revealed(pull.detail)}</bdi>
+          <bdi>
+            <Prose text={revealed(pull.detail)} />
+          </bdi>
         </p>
       )}
       {overlaps.map(({ session, files, more_files }) => (

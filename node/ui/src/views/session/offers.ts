@@ -7,6 +7,7 @@ import { advises, needsKey } from "./change";
 
 export type Offer =
   | "stop"
+  | "unpause"
   | "edit"
   | "key"
   | "repository"
@@ -55,7 +56,8 @@ export const canUpdate = (row: Item, { spec, result }: Session): boolean =>
   Boolean(!row.live && !hasOpenPull(row) && spec?.session?.repository && result && row.files_changed > 0);
 
 export function offersOf(row: Item, session: Session | undefined, hasForge: boolean): Offer[] {
-  if (!session) return [row.live ? "stop" : "resume"];
+  const isPaused = kindOf(row) === "paused";
+  if (!session) return isPaused ? ["unpause", "stop"] : [row.live ? "stop" : "resume"];
   const own = session.spec?.session;
   const hasEnded = !row.live;
   const isTask = hasEnded && own?.agent !== "command" && own?.mode === "task";
@@ -64,6 +66,7 @@ export function offersOf(row: Item, session: Session | undefined, hasForge: bool
   const isDone = row.pull?.state === "merged" && !session.change?.has_unmerged_work;
   const conditions: [Offer, unknown][] = [
     ["restore", row.is_archived],
+    ["unpause", isPaused],
     ["key", hasEnded && needsKey(session)],
     ["edit", hasNotBegun && own?.prompt],
     ["repository", hasNotBegun && own?.repository && !needsKey(session)],

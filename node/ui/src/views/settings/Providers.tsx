@@ -1,4 +1,4 @@
-// The person's model providers.
+// The model providers of a person, or of a project.
 
 import { useState } from "preact/hooks";
 import { change } from "../../api/http";
@@ -18,8 +18,8 @@ const APIS: Record<string, string> = {
 /** Longer than a node waits for the test request. */
 const TEST_TIMEOUT_MS = 40_000;
 
-export function Providers() {
-  const query = useQuery("ListSecrets", {});
+export function Providers({ project: owner = "" }: { project?: string }) {
+  const query = useQuery("ListSecrets", { project: owner });
   const [isOpen, setOpen] = useState(false);
   const [stored, setStored] = useState<SetProviderResponse>();
   const providers = query.data?.providers ?? [];
@@ -32,24 +32,31 @@ export function Providers() {
     <section aria-label="Model providers">
       <h2>Model providers</h2>
       <p class="quiet">
-        Use a gateway or your own model server, with a key that goes only to its URL. Yours wins over a project's.
+        Use a gateway or your own model server, with a key that goes only to its URL.{" "}
+        {owner ? "A person's own" : "Yours"} wins over a project's.
       </p>
       {providers.length > 0 && (
         <Table
-          label="Your providers"
+          label={owner ? "Its providers" : "Your providers"}
           columns={["API", "URL", "Model", "Action"]}
           rows={providers.map(({ api, project, url, model }) => [
             APIS[api] ?? api,
             <code>{url}</code>,
             model ?? "",
-            project ? (
+            project !== owner ? (
               `Set by project ${project}`
             ) : (
               <Remove
                 key={api}
                 what={url}
-                effect="From their next start on, your sessions use the project's provider or your other keys."
-                remove={() => change("RemoveProvider", { api }).then(() => (setStored(undefined), query.refresh()))}
+                effect={
+                  owner
+                    ? "From their next start on, its sessions use its other keys, or those of their person."
+                    : "From their next start on, your sessions use the project's provider or your other keys."
+                }
+                remove={() =>
+                  change("RemoveProvider", { project, api }).then(() => (setStored(undefined), query.refresh()))
+                }
               />
             ),
           ])}
@@ -75,16 +82,22 @@ export function Providers() {
         </div>
       )}
       {isOpen ? (
-        <ProviderForm onStored={onStored} onCancel={() => setOpen(false)} />
+        <ProviderForm project={owner} onStored={onStored} onCancel={() => setOpen(false)} />
       ) : (
         <button onClick={() => (setStored(undefined), setOpen(true))}>Set up a provider</button>
       )}
-      {query.data && <AllowedUrls secrets={query.data.secrets} refresh={query.refresh} />}
+      {query.data && !owner && <AllowedUrls secrets={query.data.secrets} refresh={query.refresh} />}
     </section>
   );
 }
 
-function ProviderForm({ onStored, onCancel }: { onStored(response: SetProviderResponse): void; onCancel(): void }) {
+interface FormProps {
+  project: string;
+  onStored(response: SetProviderResponse): void;
+  onCancel(): void;
+}
+
+function ProviderForm({ project, onStored, onCancel }: FormProps) {
   const [form, setForm] = useState({ api: "anthropic", url: "", model: "", key: "", bearer: false, skip_test: false });
   const action = useAction();
   const bind = (name: "api" | "url" | "model" | "key") => ({
@@ -92,12 +105,14 @@ function ProviderForm({ onStored, onCancel }: { onStored(response: SetProviderRe
     onInput: (event: { currentTarget: { value: string } }) => setForm({ ...form, [name]: event.currentTarget.value }),
   });
   const save = async () => {
-    onStored(await change("SetProvider", { ...form, url: form.url.trim() || undefined }, undefined, TEST_TIMEOUT_MS));
+    onStored(
+      await change("SetProvider", { ...form, project, url: form.url.trim() || undefined }, undefined, TEST_TIMEOUT_MS),
+    );
   };
   return (
     <form class="card padded form" onSubmit={(event) => (event.preventDefault(), action.run(save))}>
       <div class="pair">
-        <Field label="API" hint="This replaces your current provider for that API.">
+        <Field label="API" hint="This replaces the present provider for that API.">
           <select {...bind("api")}>
             <Options choices={APIS} />
           </select>
@@ -115,12 +130,12 @@ function ProviderForm({ onStored, onCancel }: { onStored(response: SetProviderRe
         </Field>
       </div>
       <Tick
-        label="Send the key as a bearer token (--bearer)"
+        label="Send the key as a bearer token"
         checked={form.bearer}
         onChange={(bearer) => setForm({ ...form, bearer })}
       />
       <Tick
-        label="Skip the test request (--no-test)"
+        label="Skip the test request"
         checked={form.skip_test}
         onChange={(skip_test) => setForm({ ...form, skip_test })}
       />

@@ -1,15 +1,14 @@
 // What belongs to the person: keys, notifications and devices.
 
-import { useState } from "preact/hooks";
 import { change } from "../../api/http";
 import { rolesText } from "../../format";
-import { Age, Heading, Loaded, Problem, Table } from "../../parts/small";
+import { Age, Heading, Loaded, Table } from "../../parts/small";
 import { isDeveloper, me } from "../../state/me";
-import { useAction, useQuery } from "../../state/query";
-import { Field, VERBATIM } from "../start/Field";
+import { useQuery } from "../../state/query";
 import { Channels } from "./Channels";
 import { Providers } from "./Providers";
 import { Remove } from "./Remove";
+import { Secrets } from "./Secrets";
 import "../../style/settings.css";
 
 export function Settings() {
@@ -39,82 +38,6 @@ export function Settings() {
       )}
       <Devices />
     </div>
-  );
-}
-
-function Secrets() {
-  const query = useQuery("ListSecrets", {});
-  const usual = new Set(
-    useQuery("ListCodingAgents", {}).data?.agents.flatMap(({ logins }) => logins.filter((name) => !name.endsWith("_"))),
-  );
-  const [name, setName] = useState("ANTHROPIC_API_KEY");
-  const [value, setValue] = useState("");
-  const action = useAction();
-  const own = query.data?.secrets.filter(({ project }) => !project) ?? [];
-  const save = async () => {
-    await change("SetSecret", { name: name.trim(), value: value.trim() });
-    setValue("");
-    query.refresh();
-  };
-  return (
-    <section aria-label="Keys">
-      <h2>Keys</h2>
-      <Problem failure={query.failure} />
-      {own.length > 0 && (
-        <Table
-          label="Your keys"
-          columns={["Name", "Stored", "Action"]}
-          rows={own.map(({ name, set_at_unix_ms }) => [
-            <code>{name}</code>,
-            <Age at={set_at_unix_ms} ago />,
-            <Remove
-              key={name}
-              what={name}
-              effect="Your sessions go without it from their next start on."
-              remove={() => change("SetSecret", { name }).then(query.refresh)}
-            />,
-          ])}
-        />
-      )}
-      <form class="card padded form" onSubmit={(event) => (event.preventDefault(), action.run(save))}>
-        <div class="pair">
-          <Field
-            label="Name of the variable"
-            hint="Yours wins over a project's of the same name. For a project's gateway, store your key as a provider below."
-          >
-            <input
-              class="code"
-              required
-              list="logins"
-              {...VERBATIM}
-              value={name}
-              onInput={(event) => setName(event.currentTarget.value)}
-            />
-          </Field>
-          <Field label="Key" hint="Your sessions get it when they start. It is never shown again.">
-            <input
-              type="password"
-              required
-              {...VERBATIM}
-              autocomplete="new-password"
-              value={value}
-              onInput={(event) => setValue(event.currentTarget.value)}
-            />
-          </Field>
-        </div>
-        <datalist id="logins">
-          {[...usual].map((name) => (
-            <option value={name} />
-          ))}
-        </datalist>
-        <Problem failure={action.failure} />
-        <div class="buttons">
-          <button class="primary">
-            {own.some((secret) => secret.name === name.trim()) ? "Replace key" : "Store key"}
-          </button>
-        </div>
-      </form>
-    </section>
   );
 }
 

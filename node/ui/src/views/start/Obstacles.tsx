@@ -40,12 +40,13 @@ export function Obstacles({ all, open, keys, areWaived, setKey, waive }: ReturnT
   if (all.length === 0) return null;
   return (
     <div class="note waiting section" role="group" aria-label="Obstacles" aria-live="polite">
-      {all.map(({ what, next, secret }) => (
+      {all.map(({ kind, what, next, secret }) => (
         <div key={secret ?? what} class="section">
           <p>
             <strong>{sentence(what)}</strong> Next: {secret && "enter a key here, or "}
             <Prose text={next} />.
           </p>
+          {kind === "OBSTACLE_KIND_ISOLATION" && <p>You can choose another isolation under “More options”.</p>}
           {secret && (
             <Field label="API key" hint={`Kept as your secret ${secret}, for all your sessions.`}>
               <input

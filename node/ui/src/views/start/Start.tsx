@@ -3,6 +3,7 @@ import { change, Failure, type Sparse } from "../../api/http";
 import type { LaunchRunnersRequest, Project, StartTaskRequest } from "../../api/types";
 import { AttachButton, DraftImages, needsChat, useImages } from "../../images/Images";
 import { withImages } from "../../images/marks";
+import { useFields } from "../../parts/Ask";
 import { Empty, Heading, Loaded, Problem } from "../../parts/small";
 import type { Kept } from "../../state/kept";
 import { rows } from "../../state/live";
@@ -11,21 +12,12 @@ import { launchNotes } from "../../state/notes";
 import { useAction, useQuery } from "../../state/query";
 import { go, parameter } from "../../state/route";
 import { store, stored } from "../../state/storage";
+import { createProject, ProjectFields } from "../projects/create";
 import { isSubmit, Unkept } from "../session/Writing";
 import { draftOf, lastChecks, rememberStarted, retryOf, type Draft } from "./draft";
 import { Field, Options, Tick, VERBATIM } from "./Field";
 import { ISOLATION_HINTS, ISOLATIONS } from "./isolation";
-import {
-  foldedChoices,
-  isAddress,
-  launchOf,
-  SHELL,
-  formOf,
-  taskOf,
-  type Farm,
-  type Text,
-  type LaunchForm,
-} from "./launchForm";
+import { foldedChoices, launchOf, SHELL, formOf, taskOf, type Farm, type Text, type LaunchForm } from "./launchForm";
 import { Obstacles, useObstacles } from "./Obstacles";
 import { Origin, replacedBy } from "./Origin";
 import { BranchField, ModelPicker } from "./Pickers";
@@ -148,7 +140,7 @@ interface FormProps {
 function Form({ draft, projects, found }: FormProps) {
   const typed = useTyped(draft, projects);
   // A secret is never part of a draft.
-  const [token, setToken] = useState("");
+  const [{ token }, bindSecret] = useFields({ token: "" });
   const project = projects.find(({ name }) => name === typed.project);
   const listed = useQuery("ListProfiles", { project: project?.name ?? "" }, { topics: ["profile"] });
   // Of several with one name, a launch gets the first.
@@ -180,7 +172,7 @@ function Form({ draft, projects, found }: FormProps) {
   const start = async () => {
     if (images.isBusy) throw new Failure("an image is still being stored", "wait a moment", "FAILED_PRECONDITION");
     if (attached.length > 0 && !form.isShell && form.mode === "terminal") throw needsChat();
-    const [name, source] = [project?.name ?? form.newName.trim(), form.source.trim()];
+    const name = project?.name ?? form.newName.trim();
     const resolved = await resolution.confirm(name);
     const filled = { ...form, prompt: withImages(form.prompt, attached) };
     const request = {
@@ -189,15 +181,7 @@ function Form({ draft, projects, found }: FormProps) {
       ...(form.isTask ? { ...taskOf(filled, typed), retry_of: retryOf(typed) } : launchOf(filled, resolved)),
     };
     await obstacles.overcome(resolved.obstacles);
-    if (!project) {
-      await change("CreateProject", {
-        name,
-        ...(isAddress(source) ? { repository: { url: source } } : { path: source }),
-      });
-      set({ project: name });
-      if (token.trim() && isAddress(source))
-        await change("SetSecret", { project: name, name: "GIT_TOKEN", value: token.trim() });
-    }
+    if (!project) await createProject({ name, source: form.source, token }, () => set({ project: name }));
     const requestId = action.idFor(JSON.stringify(request));
     const started = await (form.isTask ? startTask(request, requestId) : launch(request, requestId));
     await afterStart(draft, { ...typed, project: name }, form, started);
@@ -207,7 +191,11 @@ function Form({ draft, projects, found }: FormProps) {
     <form class="card padded form start" onSubmit={(event) => (event.preventDefault(), submit())}>
       <What {...part} images={images} submit={submit} />
       <Pickers {...part} projects={projects} />
-      {!project && <NewProject {...part} token={token} setToken={setToken} />}
+      {!project && (
+        <div class="pair">
+          <ProjectFields name={bind("newName")} source={bind("source")} token={bindSecret("token")} />
+        </div>
+      )}
       <Origin typed={typed} resolved={resolution.shown} set={set} />
       <div class="chips">
         {!form.isShell && <AttachButton {...images} />}
@@ -281,24 +269,6 @@ function Pickers({ form, farm, project, projects, set, bind }: Part & { projects
       {!form.isShell && (
         <Field label="Model">
           <ModelPicker agent={agent} {...bind("model")} />
-        </Field>
-      )}
-    </div>
-  );
-}
-
-function NewProject({ form, bind, token, setToken }: Part & { token: string; setToken(token: string): void }) {
-  return (
-    <div class="pair">
-      <Field label="Name of the project">
-        <input required placeholder="web" {...VERBATIM} {...bind("newName")} />
-      </Field>
-      <Field label="Its repository or directory" hint="An address that git can clone, or a path on the hosts.">
-        <input required placeholder="https://example.com/team/web.git" {...VERBATIM} {...bind("source")} />
-      </Field>
-      {/^https?:/i.test(form.source.trim()) && (
-        <Field label="Git token" hint="Only for a private one. It is kept as the project's secret GIT_TOKEN.">
-          <input type="password" {...VERBATIM} value={token} onInput={(event) => setToken(event.currentTarget.value)} />
         </Field>
       )}
     </div>
@@ -379,7 +349,9 @@ function ProfileChoice({ form, farm: { profiles }, set }: Part) {
     checks.length > 0 && `Its checks: ${checks.join("; ")}`,
   ];
   const none =
-    profiles.length > 0 ? "A named set of options and instructions." : "None is defined. See stratavore profiles.";
+    profiles.length > 0
+      ? "A named set of options and instructions."
+      : "None is defined. Profiles are made on the command line.";
   const names = [...new Set([...profiles.map(({ name }) => name), chosen])].filter(Boolean);
   return (
     <Field label="Profile" hint={about.filter(Boolean).join(" · ") || none}>

@@ -81,7 +81,7 @@ export function Conversation({ row, session }: { row: Item; session?: Session })
           {!part && !failure && <Loading />}
           {turns?.length === 0 && !doing && (
             <Empty icon="sessions" title="Nothing was said yet">
-              <p>Write the first message below.</p>
+              <p>{row.outcome ? "The task ended before the agent began." : "Write the first message below."}</p>
             </Empty>
           )}
           {Boolean(part?.before) && (
@@ -185,7 +185,7 @@ function Words({ role, text, truncated, authors = [] }: ConversationMessage) {
       <Images names={images} />
       {truncated && (
         <p class="note waiting">
-          This message is cut. All of it: <code>stratavore sessions show --transcript</code>
+          This message is too long for the page. <code>stratavore sessions show --transcript</code> prints all of it.
         </p>
       )}
     </div>

@@ -3,12 +3,13 @@
 import type { Pull, Session } from "../../../api/types";
 import { count, reference, revealed } from "../../../format";
 import { Icon } from "../../../parts/Icon";
-import { Problem } from "../../../parts/small";
+import { Problem, Prose } from "../../../parts/small";
 import type { Item } from "../../../state/live";
+import { isOperator } from "../../../state/me";
 import { useQuery } from "../../../state/query";
 import { checksOf, isOutdated } from "../change";
 import { TestSummaries, describeCheck } from "../Tests";
-import { Link, Mark } from "../Work";
+import { Link, Mark, pullState } from "../Work";
 
 export function Checks({ row, session }: { row: Item; session?: Session }) {
   const { results = [], tests = [], round = 0 } = checksOf(session) ?? {};
@@ -57,7 +58,9 @@ function PullFacts({ pull }: { pull: Pull }) {
       {pull.issue > 0 && pull.issue_url !== pull.url && <Link url={pull.issue_url} text={`Issue #${pull.issue}`} />}
       {pull.detail && (
         <p class={pull.state === "stuck" ? "note waiting" : "quiet"}>
-          <bdi>{revealed(pull.detail)}</bdi>
+          <bdi>
+            <Prose text={revealed(pull.detail)} />
+          </bdi>
         </p>
       )}
     </>
@@ -74,7 +77,7 @@ export function PullRequest({ row, session }: { row: Item; session?: Session }) 
       <header>
         <h2>Pull request</h2>
         {pull ? (
-          <Mark of="" state={pull.state} />
+          <Mark of="" state={pullState(pull)} />
         ) : (
           <span class="quiet">{earlier.length > 0 ? "none open" : "none yet"}</span>
         )}
@@ -88,8 +91,12 @@ export function PullRequest({ row, session }: { row: Item; session?: Session }) 
       <Problem failure={forges.failure} />
       {hasForge === false && (
         <p class="quiet">
-          The project is not connected to a forge, so download the patch instead. An admin can connect it with{" "}
-          <code>stratavore forge connect {row.project}</code>.
+          The project is not connected to a forge, so download the patch instead.{" "}
+          {isOperator(row.project) ? (
+            <a href={`#/projects/${row.project}`}>Connect it on the project's page.</a>
+          ) : (
+            "An operator can connect it on the project's page."
+          )}
         </p>
       )}
     </section>

@@ -25,7 +25,7 @@ export function useRange(row: Item) {
 }
 
 export function TurnChoice({ row, choice, reviewed }: { row: Item; choice: string; reviewed?: number }) {
-  const isRunning = ["working", "waiting", "throttled"].includes(row.state);
+  const isRunning = ["working", "waiting", "throttled"].includes(row.state) && row.checks !== "running";
   const turns = Array.from({ length: Math.min(row.turns, TURNS_MAX) }, (_, at) => row.turns - at);
   return (
     <select
