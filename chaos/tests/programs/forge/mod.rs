@@ -44,6 +44,7 @@ mod reactions;
 mod requests;
 mod rounds;
 mod sequences;
+mod stack_sequences;
 mod stacks;
 mod strangers;
 mod targets;

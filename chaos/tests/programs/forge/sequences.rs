@@ -52,10 +52,24 @@ enum Action {
     Push(Edit),
 }
 
+pub(super) struct Dice(u64);
+
+impl Dice {
+    pub(super) const fn new(seed: u64) -> Self {
+        Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+    }
+
+    /// A number below `count`.
+    pub(super) const fn draw(&mut self, count: u64) -> u64 {
+        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.0 >> 33) % count
+    }
+}
+
 struct Sequence<'a> {
     farm: &'a mut ForgeFarm,
     seed: u64,
-    random: u64,
+    dice: Dice,
     name: String,
     done: Vec<Action>,
     /// The trees whose failure was accepted.
@@ -72,9 +86,7 @@ struct Truth {
 
 impl Sequence<'_> {
     fn draw(&mut self, count: u64) -> u64 {
-        self.random =
-            self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.random >> 33) % count
+        self.dice.draw(count)
     }
 
     fn draw_edit(&mut self) -> Edit {
@@ -399,27 +411,23 @@ impl Sequence<'_> {
     }
 }
 
-fn seeds() -> Range<u64> {
-    std::env::var("STRATAVORE_SEQUENCES").map_or_else(
-        |_| either(0..3, 0..100),
-        |range| {
-            let (first, end) = range.split_once("..").expect("FIRST..END");
-            first.parse().unwrap()..end.parse().unwrap()
-        },
-    )
+pub(super) fn seeds(usual: Range<u64>) -> Range<u64> {
+    std::env::var("STRATAVORE_SEQUENCES").map_or(usual, |range| {
+        let (first, end) = range.split_once("..").expect("FIRST..END");
+        first.parse().unwrap()..end.parse().unwrap()
+    })
 }
 
 #[test]
 fn g9_no_interface_contradicts_git_and_the_check_after_any_sequence_of_actions() {
     let mut farm = checked_farm();
-    for seed in seeds() {
+    for seed in seeds(either(0..3, 0..100)) {
         // Evidence doubles the cost of a sequence.
         farm.line(&format!("projects set web --evidence={}", seed % 8 < 2));
-        let random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         Sequence {
             farm: &mut farm,
             seed,
-            random,
+            dice: Dice::new(seed),
             name: format!("s{seed}"),
             done: Vec::new(),
             accepted: BTreeSet::new(),
