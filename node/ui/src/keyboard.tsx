@@ -50,7 +50,7 @@ addEventListener("keydown", (event) => {
 });
 
 const KEYS = [
-  ...PLACES.map((place) => [`g ${place[0]}`, `Go to ${place}`]),
+  ...PLACES.map((place) => [`g ${place[0]}`, `Go to ${place === "sessions" ? "tasks" : place}`]),
   ["n", "Start a task"],
   ["/", "Filter"],
   ["j k", "Next and previous row"],

@@ -69,6 +69,13 @@ fn advice_leads_to_the_control_that_ends_the_wait() {
 }
 
 #[test]
+fn a_project_its_keys_and_an_invitation_need_no_command() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.project("web");
+    drive(&farm, &farm.endpoints(), "dialogs", &[]);
+}
+
+#[test]
 fn a_retry_keeps_all_that_a_task_from_the_command_line_was_given() {
     let files = [("README", "first\n")];
     let farm = ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::github(), &files);

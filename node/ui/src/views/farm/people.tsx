@@ -106,7 +106,7 @@ function Invitation({ close }: { close(): void }) {
   return (
     <FormDialog title="Invite a person" verb="Make the invitation" submit={submit} close={close}>
       <ThroughProvider />
-      <Field label="Name" hint="Their command asks for it. Without one, it asks for their login on their own machine.">
+      <Field label="Name" hint="Optional. Otherwise they join under the login that they have on their own machine.">
         <input {...VERBATIM} {...bind("name")} />
       </Field>
       <RoleFields bind={bind} roles={ROLES} />

@@ -8,6 +8,7 @@ import { byGroup, counted, isNewFarm, kindOf } from "../../state/groups";
 import { inbox, setDismissed, setShowsEverybody, showsEverybody } from "../../state/inbox";
 import { loaded, staleness, type Item } from "../../state/live";
 import { isDeveloper } from "../../state/me";
+import { inMergeOrder } from "../../state/merging";
 import { questions, questionsFailure } from "../../state/questions";
 import { NeedList } from "./NeedList";
 import { EarlierQuestions, Questions, useCards } from "./Questions";
@@ -57,7 +58,7 @@ function Contents() {
       <Needs title="Waiting for your reply" needs={groups.needs_you.filter(wantsReply)} />
       <Questions cards={cards} />
       <Needs title="Ready for review" needs={groups.review} />
-      <Needs title="Pull requests to review" needs={groups.pull_request} />
+      <Needs title="Pull requests to review" needs={inMergeOrder(groups.pull_request)} />
       <Needs title="Failed or stuck" needs={groups.needs_you.filter((row) => !wantsReply(row))} />
       {!loaded.value || !(questions.value || questionsFailure.value) ? (
         <Loading />

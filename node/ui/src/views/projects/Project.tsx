@@ -39,7 +39,7 @@ export function ProjectView({ name, children }: { name: string; children: Compon
               </p>
               <Manage project={project} onChange={query.refresh} />
               {children}
-              <Pulls project={name} />
+              <Pulls project={name} hasRepository={Boolean(project.repository)} />
               <Outcomes project={name} />
               <Schedules project={name} />
               <Setup project={name} />

@@ -7,7 +7,7 @@ import { rows } from "../../state/live";
 import { isDeveloper, isOperator } from "../../state/me";
 import { useQuery } from "../../state/query";
 import { parameter } from "../../state/route";
-import { Link, Mark, pullState } from "../session/Work";
+import { ciState, Link, Mark, pullState } from "../session/Work";
 
 /** The node lists by id, so the newest can be on any page. */
 async function readAll(request: Sparse<ListPullsRequest>, options: Options): Promise<ListPullsResponse> {
@@ -21,7 +21,7 @@ async function readAll(request: Sparse<ListPullsRequest>, options: Options): Pro
   return { pulls: pulls.sort((a, b) => b.updated_at_unix_ms - a.updated_at_unix_ms), next_page_token: "" };
 }
 
-export function Pulls({ project }: { project: string }) {
+export function Pulls({ project, hasRepository }: { project: string; hasRepository: boolean }) {
   const [mayRead, all] = [isDeveloper(project), parameter("pulls") === "all"];
   const query = useQuery(
     "ListPulls",
@@ -49,7 +49,9 @@ export function Pulls({ project }: { project: string }) {
   );
   const hint = forge
     ? `The label \`${forge.label}\` on an issue of ${forge.repository} starts one.`
-    : `Pull requests need a connected forge. ${isOperator(project) ? "“Connect its forge” above" : "An operator"} can set that up.`;
+    : !hasRepository
+      ? "Pull requests need a repository on a forge, and this project has a directory."
+      : `Pull requests need a connected forge. ${isOperator(project) ? "“Connect its forge” above" : "An operator"} can set that up.`;
   // Names are used again, also in other projects.
   const sessions = new Map([...rows.value.values()].flatMap(({ pull, id }) => (pull ? [[pull.id, id]] : [])));
   return (
@@ -88,9 +90,9 @@ function Entry({ pull, session }: { pull: Pull; session?: string }) {
     <li>
       <div>
         <p class="chips">
-          <bdi class="name">{revealed(pull.title || pull.session)}</bdi>
+          <bdi class="name">{revealed(pull.title || rows.value.get(session ?? "")?.task_title || pull.session)}</bdi>
           <Mark of="" state={pullState(pull)} />
-          <Mark of="CI" state={pull.ci} />
+          <Mark of="CI" state={ciState(pull)} />
           <Mark of="" state={pull.review} />
         </p>
         {pull.detail && (

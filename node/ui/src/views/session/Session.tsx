@@ -100,7 +100,8 @@ function Known({ row }: { row: Item }) {
   const isQueued = row.is_queued && !(row.state === "parked" && parked.data?.runner?.host);
   const explainsWait = isQueued && (tab === "terminal" || (tab === "conversation" && row.turns === 0));
   const isExplained =
-    (question && row.held_by) || (kindOf(row) === "waiting_for_host" && (explainsWait || tab === "details"));
+    (question && row.held_by) ||
+    (["waiting_for_host", "quota"].includes(kindOf(row)) && (explainsWait || tab === "details"));
   const isSealed = session?.spec && isSandboxed(levelOf(session.spec.isolation));
   // On a phone, the conversation gets the room of all that needs no decision.
   const isFolded = narrow.value && tab === "conversation" && row.stage !== "needs_you";

@@ -41,6 +41,10 @@ export function Mark({ of, state }: { of: string; state?: string }) {
 export const pullState = (pull?: Pull): string | undefined =>
   pull?.state === "working" && !pull.number ? "planned" : pull?.state;
 
+/** Nothing follows the CI of one that has ended, so it would stay pending for good. */
+export const ciState = (pull?: Pull): string | undefined =>
+  pull?.ci === "pending" && ["merged", "closed"].includes(pull.state) ? undefined : pull?.ci;
+
 const PROOFS: Record<string, [Tone, string]> = {
   needs_review: ["waiting", "needs review"],
   no_checks: ["resting", "no checks"],
@@ -137,7 +141,7 @@ export function Work({ row, onlyOverlaps }: { row: Item; onlyOverlaps: boolean }
           )}
           <Mark of="" state={pullState(pull)} />
           <Mark of="checks" state={checks} />
-          <Mark of="CI" state={pull?.ci} />
+          <Mark of="CI" state={ciState(pull)} />
           <Mark of="" state={pull?.review} />
         </p>
       )}

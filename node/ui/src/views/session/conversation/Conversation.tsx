@@ -100,6 +100,12 @@ export function Conversation({ row, session }: { row: Item; session?: Session })
             <OneTurn key={turn.number} turn={turn} row={row} session={session} />
           ))}
           {part && doing && <p class="doing quiet">{doing}</p>}
+          {part && !doing && row.state === "running" && (
+            <p class="quiet">
+              The agent has not said what it is doing. <a href={`#/sessions/${row.id}/terminal`}>Its terminal</a> shows
+              whether the project's setup still runs.
+            </p>
+          )}
         </div>
         {isAway && (
           <button class="to-end" aria-label="Go to the newest message" title="Go to the newest message" onClick={toEnd}>

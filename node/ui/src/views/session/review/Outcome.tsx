@@ -9,7 +9,7 @@ import { isOperator } from "../../../state/me";
 import { useQuery } from "../../../state/query";
 import { checksOf, isOutdated } from "../change";
 import { TestSummaries, describeCheck } from "../Tests";
-import { Link, Mark, pullState } from "../Work";
+import { ciState, Link, Mark, pullState } from "../Work";
 
 export function Checks({ row, session }: { row: Item; session?: Session }) {
   const { results = [], tests = [], round = 0 } = checksOf(session) ?? {};
@@ -51,7 +51,7 @@ function PullFacts({ pull }: { pull: Pull }) {
       )}
       {(pull.ci || pull.review) && (
         <p class="chips">
-          <Mark of="CI" state={pull.ci} />
+          <Mark of="CI" state={ciState(pull)} />
           <Mark of="" state={pull.review} />
         </p>
       )}
@@ -92,7 +92,7 @@ export function PullRequest({ row, session }: { row: Item; session?: Session }) 
       {hasForge === false && (
         <p class="quiet">
           The project is not connected to a forge, so download the patch instead.{" "}
-          {isOperator(row.project) ? (
+          {!session?.spec?.session?.repository ? null : isOperator(row.project) ? (
             <a href={`#/projects/${row.project}`}>Connect it on the project's page.</a>
           ) : (
             "An operator can connect it on the project's page."
