@@ -27,7 +27,7 @@ export function useObstacles(all: Obstacle[]) {
       if (!fresh.every((obstacle) => keyFor(obstacle) || isWaived(obstacle)))
         throw new Failure(
           "nothing was started",
-          "mend what is named above, or tick “Start anyway”",
+          "fix what is named below, or tick “Start anyway”",
           "FAILED_PRECONDITION",
         );
       for (const obstacle of fresh.filter(keyFor))
