@@ -14,6 +14,7 @@ await scenario(async () => {
   const failure = page.getByRole("link", { name: "shop-setup", exact: true });
   await failure.waitFor();
   assert.doesNotMatch(await page.innerText("main"), /stratavore [a-z]/);
+  await page.getByRole("link", { name: "the git settings of shop" }).first().waitFor();
   await inspect(page, "setup-failed");
   await go(page, "#/projects/shop");
   await press(page, "Set up again");

@@ -15,6 +15,8 @@ use crate::convert::{forge, id, result};
 
 /// The length limit of a row's title and of its detail.
 const TEXT_BYTES_MAX: usize = 200;
+/// The length limit of a reason. It is higher, because a reason ends with what to do next.
+const REASON_BYTES_MAX: usize = 600;
 /// How many words of a command line a row shows.
 const COMMAND_WORDS_MAX: usize = 20;
 
@@ -129,7 +131,9 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
             .and_then(|id| Some(state.contribution(&id)?.sessions.last()?.to_string())),
         builds_on: record.handed().map(|handed| handed.session.to_string()).collect(),
         parent: record.spec.ancestors().first().map(Uuid::to_string).unwrap_or_default(),
-        reason: truncate(&record.task_result(state).and_then(|result| result.reason).unwrap_or_default()),
+        reason: truncate_reason(
+            &record.task_result(state).and_then(|result| result.reason).unwrap_or_default(),
+        ),
         ..row_of_status(&record.status(state), Subject::session(record, state))
     };
     // `summary.title` comes from the conversation, which people with only the viewer role are not allowed to read. Those people
@@ -146,7 +150,7 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
 fn row_of_status(status: &Status<'_>, subject: Subject<'_>) -> OverviewRow {
     let mut status_reason = subject.reason_to_proto(status);
     if let Some(reason) = &mut status_reason {
-        reason.text = truncate(&reason.text);
+        reason.text = truncate_reason(&reason.text);
     }
     let held_by = status.reason.as_ref().and_then(Reason::holding_budget).map(|budget| BudgetKey {
         scope: budget.scope.clone(),
@@ -216,6 +220,10 @@ fn command_line(spec: &RunnerSpec) -> String {
     truncate(
         &spec.command.iter().take(COMMAND_WORDS_MAX).map(|word| truncate(word)).collect::<Vec<_>>().join(" "),
     )
+}
+
+fn truncate_reason(text: &str) -> String {
+    text[..text.floor_char_boundary(REASON_BYTES_MAX)].to_owned()
 }
 
 fn truncate(text: &str) -> String {
