@@ -23,7 +23,8 @@ again, which can take minutes. So unless the setup needs a variable, set it in t
 directory and to files that git ignores. It has no root, no services run yet, and its processes are stopped when it ends.
 - `workspace.packages` names the Debian packages that the project needs. A sandbox has those of its host and cannot install more, but \
 the user is told which are missing. Browser tests belong to the checks too: if the test tool cannot download its browser, point it at \
-the host's, such as `chromium` with `chromedriver`, and name those packages here.
+the host's, such as `chromium` with `chromedriver`, and name those packages here. A request to a site that is not allowed waits a minute \
+for a person, so start Chromium with `--no-proxy-server --host-resolver-rules='MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1'`.
 - `workspace.refresh` is one shell script that runs at every start, after the services are up. Use it for migrations. A server that \
 it starts in the background keeps running.
 - `checks.commands` lists the checks in order, each as a command or as `{name, dir, run}`. Each has a shell of its own.";
