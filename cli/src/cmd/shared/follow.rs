@@ -242,7 +242,7 @@ impl Followed {
         let mut lines = progress_lines(&self.output, &output);
         self.output = output;
         if lines.is_empty() && elapsed >= self.last_shown + HEARTBEAT {
-            lines.push("  still running".into());
+            lines.push(heartbeat(&self.output));
         }
         Some(lines)
     }
@@ -280,6 +280,14 @@ fn progress_lines(before: &[String], now: &[String]) -> Vec<String> {
         steps[steps.len().saturating_sub(STEPS_MAX)..].iter().map(|step| format!("  {}", shortened(step)));
     let last = format!("  still running; last output: {}", shortened(last.trim_start_matches(OWN_PREFIX)));
     steps.chain([last]).collect()
+}
+
+/// Names the running check, since a check's own output is not shown.
+fn heartbeat(output: &[String]) -> String {
+    match output.last().and_then(|line| line.strip_prefix(OWN_PREFIX)?.strip_prefix("checking: ")) {
+        Some(check) => format!("  still checking: {}", shortened(check)),
+        None => "  still running".into(),
+    }
 }
 
 fn shortened(text: &str) -> String {
@@ -425,6 +433,17 @@ mod tests {
         let mut output = Vec::from(output.map(String::from));
         drop_earlier_rounds(&mut output);
         assert_eq!(progress_lines(&[], &output), ["  a", "  still running; last output: b"]);
+    }
+
+    #[test]
+    fn a_long_check_is_named_while_it_runs() {
+        for (last, expected) in [
+            ("stratavore: checking: pytest", "  still checking: pytest"),
+            ("checking: what a setup prints", "  still running"),
+        ] {
+            assert_eq!(heartbeat(&[last.into()]), expected);
+        }
+        assert_eq!(heartbeat(&[]), "  still running");
     }
 
     #[test]
