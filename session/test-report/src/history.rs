@@ -39,6 +39,9 @@ pub struct Observation<'a> {
 #[serde(default)]
 pub struct TestHistory {
     checks: BTreeMap<String, CheckHistory>,
+    /// The commit that the files were last compared with.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    base: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -358,6 +361,29 @@ impl TestHistory {
         self.checks.retain(|_, check| *check != CheckHistory::default());
     }
 
+    /// Forgets the tests that the base has lost since the last round, for example in the review of a pull request below. Call it
+    /// before a round is observed. The task began with `first`, and `read` gives the text of a file in a commit.
+    pub fn follow_base(&mut self, first: Option<&str>, base: &str, read: impl Fn(&str, &str) -> String) {
+        let former = self.base.take().or_else(|| first.map(String::from));
+        if let Some(former) = former.filter(|former| former != base) {
+            let mut versions = HashMap::new();
+            for check in self.checks.values_mut() {
+                check.tests.retain(|_, watched| {
+                    let Some((file, name)) = &watched.place else { return true };
+                    let (old, new) = versions
+                        .entry(file.clone())
+                        .or_insert_with(|| (read(&former, file), read(base, file)));
+                    !old.contains(name.as_str()) || new.contains(name.as_str())
+                });
+            }
+        }
+    }
+
+    /// Call it after a round. An empty history stays empty.
+    pub fn note_base(&mut self, base: &str) {
+        self.base = (!self.checks.is_empty()).then(|| base.into());
+    }
+
     pub fn observe(&mut self, seen: Observation<'_>, sources: &dyn Sources) {
         self.checks.entry(seen.check.into()).or_default().observe(&Presence::new(seen, sources));
         self.checks.retain(|_, check| *check != CheckHistory::default());
@@ -558,6 +584,24 @@ mod tests {
 
     fn summary(history: &TestHistory) -> [String; 3] {
         [history.vanished(), history.removed(), history.flaky()].map(|names| names.join(" "))
+    }
+
+    #[test]
+    fn a_test_that_the_base_has_lost_is_not_the_tasks_loss() {
+        // The tests in the former base and in the new one, and the removed tests afterwards.
+        for (former, base, expected) in
+            [("old new", "old", ""), ("old new", "old new more", "new"), ("old", "old more", "new")]
+        {
+            for is_noted in [false, true] {
+                let mut history = play(Some("old"), &["1: old new", "2: old"], Listing::All);
+                if is_noted {
+                    history.note_base(former);
+                }
+                history
+                    .follow_base(Some(if is_noted { "" } else { former }), base, |commit, _| commit.into());
+                assert_eq!(history.removed().join(" "), expected, "{former} to {base}");
+            }
+        }
     }
 
     #[test]

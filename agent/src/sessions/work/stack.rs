@@ -13,6 +13,20 @@ use super::Steward;
 use super::branch::{Branch, merge_subject};
 use super::git::Git;
 
+/// The commits of a change that moves onto a base which lacks its foundation. People's commits are copied too, because a merge commit
+/// would keep the old foundation on the branch, and a rebase merge would then apply that again.
+#[derive(Debug, Default)]
+struct Replay {
+    /// The oldest first.
+    commits: Vec<String>,
+    has_persons: bool,
+}
+
+/// Whether the session's change has ever moved in a stack. A check run has no rules that would say so.
+pub(super) fn has_foundation(git: Git<'_>) -> bool {
+    git.run("for-each-ref --count=1", &["refs/stratavore/foundation/"]).is_ok_and(|refs| !refs.is_empty())
+}
+
 /// The foundation before the last move.
 fn previous_ref(stack: &StackRules) -> String {
     format!("{}-previous", stack.foundation_ref)
@@ -108,48 +122,59 @@ impl Branch<'_> {
         Ok(joined)
     }
 
-    /// The session's own commits above `foundation`, the oldest first. `None` if they must not be replaced.
-    fn replaceable_commits(&self, foundation: &str, tip: &str) -> io::Result<Option<Vec<String>>> {
+    /// The commits that move with the change. `None` if the branch must not be rewritten.
+    fn plan_replay(&self, stack: &StackRules, foundation: &str, tip: &str) -> io::Result<Option<Replay>> {
         if !self.publishing.pushed.is_empty() && !self.publishing.rules.may_rewrite {
             return Ok(None);
         }
-        let trailer = format!("{SESSION_TRAILER}{}", self.session);
-        let mut own = Vec::new();
+        let published = self.published();
+        let mut replay = Replay::default();
         let range = ["HEAD", "--not", foundation, tip, "--"];
         for id in self.git.run("rev-list --reverse --topo-order", &range)?.lines() {
             let commit = self.read_commit(id)?;
-            if !commit.is_of_session() {
-                return Ok(None);
-            }
-            let is_own = commit.message.split(|byte| *byte == b'\n').any(|line| line == trailer.as_bytes());
-            if is_own && commit.parents().len() == 1 {
-                own.push(id.to_owned());
+            let is_of = |name: &str| {
+                let trailer = format!("{SESSION_TRAILER}{name}");
+                commit.message.split(|byte| *byte == b'\n').any(|line| line == trailer.as_bytes())
+            };
+            // Such as those of a pull request that was merged into this one.
+            let is_taken_in = || {
+                !stack.sessions.iter().any(|name| is_of(name))
+                    && published.as_ref().is_some_and(|last| self.git.is_ancestor(id, last))
+            };
+            replay.has_persons |= !commit.is_of_session();
+            if commit.parents().len() == 1
+                && (is_of(self.session) || !commit.is_of_session() || is_taken_in())
+            {
+                replay.commits.push(id.to_owned());
             }
         }
-        Ok(Some(own))
+        Ok(Some(replay))
+    }
+
+    /// Makes the next commit a merge of `tip` into `head`, with the files as they are. So nobody's commit is lost.
+    fn merge_instead(&self, head: &str, tip: &str) -> io::Result<()> {
+        std::fs::write(self.git.0.join(".git/MERGE_HEAD"), format!("{tip}\n"))?;
+        self.git.run("update-ref HEAD", &[head]).map(drop)
     }
 
     /// Call it with all work committed. Conflicts are left in the tree, and the message for their commit is returned.
     fn move_change(&self, stack: &StackRules, foundation: &str, tip: &str) -> io::Result<Option<String>> {
         let git = self.git;
+        let head = git.run("rev-parse HEAD", &[])?;
         let is_forward = git.is_ancestor(foundation, tip) && git.is_ancestor(foundation, "HEAD");
         let mut message = merge_subject(&self.publishing.base);
-        let mut replayed = None;
+        let mut replay = None;
         if !is_forward {
-            let head = git.run("rev-parse HEAD", &[])?;
-            replayed = self.replaceable_commits(foundation, tip)?;
+            let planned = self.plan_replay(stack, foundation, tip)?;
             let messages = self.messages_after(foundation)?;
             // Otherwise its own commits have work of the tasks below it too, which must not come back with them.
             let has_foundation =
                 git.run("rev-list --no-merges", &[foundation, "--not", "HEAD", "--"])?.is_empty();
             self.bring_in(tip, Some(foundation), true)?;
-            if replayed.is_none() {
-                // The same files become a merge commit, so nobody's commit is lost.
-                std::fs::write(git.0.join(".git/MERGE_HEAD"), format!("{tip}\n"))?;
-                git.run("update-ref HEAD", &[&head])?;
-            } else if !has_foundation || !self.conflicts()?.is_empty() {
-                message = messages.unwrap_or(message);
-                replayed = None;
+            match planned {
+                Some(planned) if has_foundation && self.conflicts()?.is_empty() => replay = Some(planned),
+                Some(Replay { has_persons: false, .. }) => message = messages.unwrap_or(message),
+                _ => self.merge_instead(&head, tip)?,
             }
         } else if !git.is_ancestor(tip, "HEAD") {
             self.bring_in(tip, None, true)?;
@@ -163,23 +188,31 @@ impl Branch<'_> {
         }
         self.stage()?;
         self.commit_staged(&message)?;
-        if let Some(commits) = replayed {
-            self.restore_commits(&commits, tip)?;
+        if let Some(replay) = replay
+            && !self.restore_commits(&replay.commits, tip)?
+            && replay.has_persons
+        {
+            self.merge_instead(&head, tip)?;
+            self.commit_staged(&message)?;
         }
         Ok(None)
     }
 
-    /// Puts copies of `commits` on `tip` in place of HEAD, with the same files in the end.
-    fn restore_commits(&self, commits: &[String], tip: &str) -> io::Result<()> {
+    /// Puts copies of `commits` on `tip` in place of HEAD, with the same files in the end. Returns false, and leaves HEAD, if a person's
+    /// commit conflicts or nothing is left of the change.
+    fn restore_commits(&self, commits: &[String], tip: &str) -> io::Result<bool> {
         let head = self.git.run("rev-parse HEAD", &[])?;
+        if head == tip {
+            return Ok(false);
+        }
         let mut copy = tip.to_owned();
-        for id in commits.iter().filter(|_| head != tip) {
-            let Some(next) = self.apply(id, &copy)? else { return Ok(()) };
+        for id in commits {
+            let Some(next) = self.apply(id, &copy)? else { return Ok(false) };
             copy = next;
         }
         let copy = self.add_rest(copy, &head)?;
         self.git.run("update-ref HEAD", &[&copy, &head])?;
-        self.git.run("update-ref", &[super::rewrite::COMMITTED, &copy]).map(drop)
+        self.git.run("update-ref", &[super::rewrite::COMMITTED, &copy]).map(|_| true)
     }
 }
 

@@ -111,6 +111,15 @@ impl Steward<'_> {
         let digest = changed.as_ref().map(|changed| self.digest_of(top, changed));
         let changed = changed.unwrap_or_default();
         let mut history = std::mem::take(&mut self.test_history);
+        let base = self.base_files();
+        // Outside a stack, a base can also lose the tests of a predecessor, which then belong to this change.
+        if let Some(base) = base.as_ref().filter(|_| super::stack::has_foundation(Git(top))) {
+            let first = self.work.first_files.as_deref().or(self.work.terms.first_commit.as_deref());
+            history.follow_base(first, base, |commit, path| {
+                String::from_utf8_lossy(&Git(top).file(commit, path).ok().flatten().unwrap_or_default())
+                    .into()
+            });
+        }
         let sources = ChangedFiles {
             top,
             texts: LazyCell::new(|| read_sources(top, &changed)),
@@ -136,6 +145,7 @@ impl Steward<'_> {
         if round.len() >= self.work.planned_checks().count() {
             history.retire_other_checks(&round);
         }
+        base.iter().for_each(|base| history.note_base(base));
         drop(sources);
         self.test_history = history;
     }
