@@ -73,7 +73,10 @@ pub(super) fn check_owns_tree(dir: &SessionDir, plan: &RunPlan) -> Result<(), Er
 pub(super) fn published_target(publishing: &Publishing, known: Option<Target>) -> Option<Target> {
     let known = known.filter(|target| target.branch == publishing.base && !target.is_uploaded);
     let tip = publishing.fetched_base.clone().or_else(|| Some(known?.tip))?;
-    Some(Target { branch: publishing.base.clone(), tip, is_uploaded: false, is_published: true })
+    // Until the pull request below it has a branch, its change is compared with the files that it was handed.
+    let awaits_parent = publishing.pushed.is_empty()
+        && publishing.rules.stack.as_ref().is_some_and(|stack| stack.is_unmerged && stack.onto.is_none());
+    Some(Target { branch: publishing.base.clone(), tip, is_uploaded: false, is_published: !awaits_parent })
 }
 
 /// Fetches what a run that publishes needs. Returns the commits from which it may take its settings, the best first.

@@ -76,11 +76,11 @@ impl Contribution {
         };
         Target {
             branch: status.branch.clone(),
-            base: status.base.clone(),
+            base: self.next_base().clone(),
             pushed: status.pushed.clone(),
             follows_base: self.commit_rules(setting).follows_base,
             ownership,
-            is_rebased: self.notes.upkeep.is_rebased(),
+            is_rebased: self.notes.upkeep.is_rebased() || self.is_stacked(),
             foundation_ref: self.notes.stack.as_ref().map(crate::Stack::foundation_ref),
             former_bases: self.notes.stack.as_ref().map(|stack| stack.forks().to_vec()).unwrap_or_default(),
             ..Target::default()
@@ -101,6 +101,7 @@ impl Contribution {
         self.notes.sources.insert(push.commit.clone(), push.source.clone());
         self.notes.report.is_empty = push.is_empty;
         self.notes.upkeep.record(push);
+        self.tell_of_outdated_commits(push);
         let moved = self.notes.stack.as_mut().and_then(|stack| stack.record(push));
         // A repeated push is not compared with itself.
         self.notes.report.moved =
@@ -248,11 +249,16 @@ impl Contribution {
         }
     }
 
+    /// Whether a reading that shows `commit` as the head is taken to be from before the last push.
+    pub(crate) fn is_lagging_head(&self, commit: &str, now_ms: u64) -> bool {
+        commit == self.notes.head.previous && now_ms < self.notes.head.since_ms + LAG_MS
+    }
+
     pub(crate) fn saw_head(&mut self, commit: &str, now_ms: u64) {
-        let head = &mut self.notes.head;
-        if commit == head.commit || (commit == head.previous && now_ms < head.since_ms + LAG_MS) {
+        if commit == self.notes.head.commit || self.is_lagging_head(commit, now_ms) {
             return;
         }
+        let head = &mut self.notes.head;
         *head = Head {
             commit: commit.into(),
             previous: head.commit.clone(),

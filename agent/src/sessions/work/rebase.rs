@@ -57,9 +57,10 @@ impl Branch<'_> {
         Ok(Commit::parse(&output_of(self.git.command("cat-file commit").arg(id), b"")?))
     }
 
-    /// Other people's commits on the branch. A rebase copies them, and the copies must not pass for the session's.
+    /// Other people's commits on the branch. A rebase or a move in a stack copies them, and the copies must not pass for the session's.
     pub(super) fn commits_of_others(&self) -> io::Result<Vec<Commit>> {
-        let Some(base) = self.fork_point().filter(|_| self.publishing.rules.rebases) else {
+        let rules = &self.publishing.rules;
+        let Some(base) = self.fork_point().filter(|_| rules.rebases || rules.stack.is_some()) else {
             return Ok(Vec::new());
         };
         let mut range = Vec::from(self.known_commits());

@@ -1,11 +1,14 @@
 //! Tasks that build on each other get a stack of pull requests, which stays correct (rule G12).
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use stratavore_chaos::eventually::eventually;
+use parking_lot::Mutex;
+use stratavore_chaos::eventually::{eventually, eventually_true};
 use stratavore_chaos::forge::ForgeFarm;
 use stratavore_chaos::rest::Rest;
 use stratavore_chaos::sessions::TIMEOUT;
+use stratavore_stub::Fault;
 use stratavore_test_forge::{Kind, Pull, Repo};
 
 use super::changes::{changed_paths, checked_farm};
@@ -112,12 +115,113 @@ fn g12_a_child_keeps_a_persons_commit_through_a_rewrite_a_conflict_and_a_closed_
     await_own_change(&farm, "api", &schema.branch, &["src/note", "src/shared"]);
     assert_eq!(farm.repo.file(&api.branch, "src/scratch"), None);
     assert!(farm.has_model_read("shows how the work below yours has last changed"));
+    assert!(farm.repo.log(&format!("{}..{colleagues}", api.branch)).is_empty());
+    farm.await_comment(api.number, "a rebase merge would apply those commits again");
 
     farm.repo.close("writer", schema.number);
     farm.await_comment(api.number, "which was closed without a merge");
     farm.answer("api", "closed without a merge", &["drop its changes"]);
     await_own_change(&farm, "api", "main", &["src/note", "src/shared"]);
-    assert!(farm.repo.log(&format!("{}..{colleagues}", api.branch)).is_empty());
+    assert_eq!(commits_of_writer(&farm, &format!("main..{}", api.branch)), ["Add a note"]);
+}
+
+fn commits_of_writer(farm: &ForgeFarm, range: &str) -> Vec<String> {
+    let commits = farm.repo.log(range).into_iter();
+    commits.filter(|commit| commit.author.starts_with("writer ")).map(|commit| commit.message).collect()
+}
+
+#[test]
+fn g12_a_rebase_merge_of_a_child_with_a_persons_commit_brings_back_nothing_of_its_parent() {
+    let farm = checked_farm();
+    let repo = &farm.repo;
+    run(&farm, "schema", None, "run: echo draft >src/schema; touch src/scratch");
+    run(&farm, "api", Some("schema"), "run: echo api >src/api");
+    let (schema, api) = (farm.await_ready("schema"), farm.await_ready("api"));
+    let colleagues = repo.commit("writer", &api.branch, "Add a note", &[("src/note", "note\n")]);
+    farm.await_pull("api", "ready", &format!("\"pushed\":\"{colleagues}"));
+
+    repo.force_commit("writer", &schema.branch, "main", "Start again", &[("src/schema", "final\n")]);
+    await_own_change(&farm, "api", &schema.branch, &["src/api", "src/note"]);
+    repo.squash("writer", schema.number);
+    await_own_change(&farm, "api", "main", &["src/api", "src/note"]);
+    let before = repo.head("main").unwrap();
+    repo.rebase("writer", api.number);
+
+    assert_eq!(commits_of_writer(&farm, &format!("{before}..main")), ["Add a note"]);
+    assert_eq!(repo.file("main", "src/schema").unwrap(), "final\n");
+    assert_eq!(repo.file("main", "src/scratch"), None);
+    let said = farm.comments_of_bot(api.number).concat();
+    assert!(!said.contains("rebase merge") && !said.contains("not rewritten"), "{said}");
+}
+
+#[test]
+fn g12_a_child_keeps_its_base_until_its_moved_change_is_ready_to_be_pushed() {
+    let farm = checked_farm();
+    let repo = &farm.repo;
+    run(&farm, "schema", None, "run: echo schema >src/schema");
+    run(&farm, "api", Some("schema"), "run: echo api >src/shared");
+    let (schema, api) = (farm.await_ready("schema"), farm.await_ready("api"));
+    let writes = Arc::new(Mutex::new(Vec::new()));
+    let noted = Arc::clone(&writes);
+    farm.forge.intercept(move |request| {
+        if request.path.ends_with("git-receive-pack") {
+            noted.lock().push("push");
+        } else if request.method == "PATCH" && request.body.starts_with(b"{\"base\"") {
+            noted.lock().push("retarget");
+        }
+        None
+    });
+    // The conflict holds the move up until the test lets the model go on.
+    let resolve = r"run: until rm /tmp/go; do sleep 0.2; done; sed -i '/^[<=>|]\{7\}/d' src/shared";
+    farm.stub.teach("conflict", resolve);
+    let requests = farm.stub.requests().len();
+    repo.commit("writer", "main", "Move on", &[("src/shared", "main\n")]);
+    repo.squash("writer", schema.number);
+
+    eventually_true("the conflict", TIMEOUT, || farm.stub.requests().len() > requests);
+    let waiting = eventually("a draft that says that it moves", TIMEOUT, || {
+        let pull = repo.pull(api.number);
+        if pull.is_draft && pull.body.contains("This is moving onto main") {
+            Ok(pull)
+        } else {
+            Err(pull.body)
+        }
+    });
+    assert_eq!((waiting.base, waiting.head), (schema.branch, api.head));
+    farm.line("exec api -- touch /tmp/go");
+    let moved = await_own_change(&farm, "api", "main", &["src/shared"]);
+    assert!(!moved.body.contains("This is moving"), "{}", moved.body);
+    assert_eq!(*writes.lock(), ["retarget", "push"]);
+}
+
+#[test]
+fn g12_work_after_a_persons_pull_request_waits_for_it_or_says_that_it_does_not() {
+    let farm = checked_farm();
+    let repo = &farm.repo;
+    let [blocker, blocked, named] = ["Add the schema", "Add the API", "Add the page"]
+        .map(|title| repo.open_issue("writer", title, "Please."));
+    repo.commit("writer", "schema", "Add the schema", &[("src/schema", "schema\n")]);
+    let theirs = repo.open_pull("writer", "schema", "Add the schema", &format!("Closes #{blocker}."));
+    let dependency = serde_json::json!({"owner": "owner", "repo": "web", "index": blocker});
+    repo.api("writer", "POST", &format!("/issues/{blocked}/dependencies"), dependency);
+    farm.stub.teach("Add the API", "run: cp src/schema src/api");
+    farm.stub.teach("Add the page", "run: cp src/schema src/page");
+    repo.label("writer", blocked, "stratavore");
+    repo.comment("writer", named, &format!("@bot after #{theirs}"));
+    farm.await_comment(blocked, &format!("is blocked by #{blocker}, and begins once"));
+    farm.await_comment(named, &format!("is blocked by #{theirs}, and begins once"));
+
+    run(&farm, "begun", None, "run: echo begun >src/begun");
+    let begun = farm.await_ready("begun");
+    repo.comment("writer", begun.number, &format!("@bot after #{theirs}"));
+    farm.await_comment(begun.number, &format!("the bot has no open pull request for #{theirs}"));
+    assert_eq!((repo.pull(begun.number).base, farm.session_names()), ("main".into(), vec!["begun".into()]));
+
+    repo.squash("writer", theirs);
+    for (issue, path) in [(blocked, "src/api"), (named, "src/page")] {
+        let pull = await_own_change(&farm, &format!("web-issue-{issue}"), "main", &[path]);
+        assert_eq!(repo.file(&pull.branch, path).unwrap(), "schema\n");
+    }
 }
 
 #[test]
@@ -231,6 +335,18 @@ fn g12_a_child_keeps_the_targets_checks_and_is_guarded_once_its_parent_is() {
     assert!(is_guarded("schema") && is_guarded("api"));
 }
 
+#[test]
+fn g12_a_child_shows_only_its_own_change_while_its_parent_is_held_back() {
+    let farm = checked_farm();
+    run(&farm, "schema", None, "run: echo schema >src/schema; mkdir .circleci; touch .circleci/config.yml");
+    run(&farm, "api", Some("schema"), "run: echo api >src/api");
+    farm.await_pull("api", "resting", "has unpublished work");
+    assert_eq!(changed_paths(&farm, "api"), ["src/api"]);
+    farm.answer("schema", "CI definition", &["publish"]);
+    await_own_change(&farm, "api", &farm.await_ready("schema").branch, &["src/api"]);
+    assert_eq!(changed_paths(&farm, "api"), ["src/api"]);
+}
+
 const PLAN: &str = "say: ## Pull request 1: Add the schema ;; say: Keep it small. ;; say: ## Pull request 2: Add the API ;; \
     say: ## Pull request 3: Add the page";
 
@@ -284,6 +400,41 @@ fn g12_one_approval_starts_all_steps_of_a_plan_under_one_cost_limit() {
         assert_eq!(session["ancestors"][0], sessions[0]["id"], "{session}");
     }
     assert!(budgets.contains(sessions[0]["id"].as_str().unwrap()), "{budgets}");
+}
+
+#[test]
+fn g12_the_steps_of_a_plan_stop_when_they_have_spent_their_shared_limit() {
+    let farm = checked_farm();
+    let issue = farm.repo.open_issue("writer", "Coupons", "Please.");
+    farm.stub.teach("Plan the coupons", PLAN);
+    teach_steps(&farm);
+    let task = format!("Plan the coupons, to fix #{issue}");
+    let flags =
+        ["run", "--plan", "--pr", "--max-cost", "14", "--model", "claude-sonnet-4-6", "--name", "job"];
+    farm.cli(&[&flags[..], &[&task]].concat()).exits(12);
+    let planned = farm.stub.requests().len();
+    // Each step makes two requests of $3, so none reaches the limit alone, and the third does after its first request.
+    let cached = "\"cache_creation_input_tokens\":800000,\"input_tokens\":";
+    farm.stub.set_fault(Some(Fault::Replace("\"input_tokens\":", cached)));
+    let id = farm.session("job")["result"]["plan"].as_str().unwrap().to_owned();
+    farm.line(&format!("run -d --continue job --approve {id}"));
+    let question = farm.await_question("job-step-3", "limit of $14.00");
+
+    // The finished steps still follow each other, and are checked.
+    let first = farm.await_ready("job");
+    await_own_change(&farm, "job-step-2", &first.branch, &["src/api"]);
+    farm.repo.commit("writer", "main", "Move on", &[("src/shared", "second\n")]);
+    farm.repo.squash("writer", first.number);
+    let second = await_own_change(&farm, "job-step-2", "main", &["src/api"]);
+    assert_eq!(changed_paths(&farm, "job-step-2"), ["src/api"]);
+    assert_eq!((farm.stub.requests().len() - planned, farm.repo.pulls().len()), (5, 2));
+
+    farm.cli(&["inbox", "answer", &question, "--text", "$30"]).ok();
+    await_own_change(&farm, "job-step-3", &second.branch, &["src/page"]);
+    let budgets = farm.line("budget -o json").items("BudgetList");
+    let of_sessions =
+        budgets.iter().filter(|budget| budget["scope"].as_str().unwrap().starts_with("session:"));
+    assert_eq!(Vec::from_iter(of_sessions.map(|budget| &budget["amount"])), [30_000_000], "{budgets:#?}");
 }
 
 /// GitHub closes a pull request whose base is deleted.

@@ -126,7 +126,12 @@ impl EventReader<'_> {
     fn follow_pull_request(&self, contribution: &mut Contribution, request: &PullRequest, now_ms: u64) {
         let thread = self.thread;
         contribution.opened(thread.id.number, &thread.url, self.setting, now_ms);
-        contribution.status.base.clone_from(&request.base);
+        // A move in a stack changes the base right before its push.
+        let is_before_move =
+            contribution.notes.report.moved.is_some() && contribution.is_lagging_head(&request.head, now_ms);
+        if !is_before_move || !thread.is_open() {
+            contribution.status.base.clone_from(&request.base);
+        }
         // Otherwise the old one is needed to tell whether a person has edited it.
         if contribution.notes.outbox.title.is_some() {
             contribution.status.title = messages::cut(&text::plain(&thread.title), messages::TITLE_BYTES_MAX);

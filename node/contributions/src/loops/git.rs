@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use stratavore_checkpoint::{Examination, Push, Target, WorkflowRefusal};
-use stratavore_forge::Error;
+use stratavore_forge::{Error, Update};
 
 use super::{Cluster, Failure, Project, Result, Retries};
 use crate::contribution::Contribution;
@@ -114,7 +114,7 @@ async fn publish(
     }
     // The poll is about to find the parent merged or closed.
     if contribution.notes.stack.as_ref().is_some_and(crate::Stack::has_parent)
-        && let Err(Error::Gone(_)) = project.forge.branch_head(&contribution.status.base).await
+        && let Err(Error::Gone(_)) = project.forge.branch_head(contribution.next_base()).await
     {
         return Err(Failure::Transient(crate::messages::stack::BASE_IS_GONE.into()));
     }
@@ -208,7 +208,7 @@ async fn attempt(
         return Ok(Outcome::Empty);
     }
     let mut target = contribution.target(&project.setting);
-    target.ci_files = project.forge.ci_files(&contribution.status.base).await?;
+    target.ci_files = project.forge.ci_files(contribution.next_base()).await?;
     let push = match cluster.examine(contribution, target.clone()).await? {
         Examination::Uncommitted | Examination::Behind => return Ok(Outcome::Unfit),
         Examination::Empty => return Ok(Outcome::Empty),
@@ -220,7 +220,10 @@ async fn attempt(
         {
             return Ok(Outcome::Unchecked);
         }
-        Examination::UpToDate { commit } => return Ok(Outcome::Published(commit)),
+        Examination::UpToDate { commit } => {
+            retarget(project, contribution).await?;
+            return Ok(Outcome::Published(commit));
+        }
         Examination::Ready(push) => push,
     };
     if contribution.notes.pushes_to_author
@@ -246,6 +249,22 @@ async fn learn_update_method(
     Ok(method)
 }
 
+/// Gives a pull request the base onto which its change has moved. That comes before the push, so that CI runs against the new base.
+async fn retarget(project: &Project<'_, impl Cluster>, contribution: &Contribution) -> Result<()> {
+    let (number, base) = (contribution.status.number, contribution.next_base());
+    if *base == contribution.status.base {
+        return Ok(());
+    }
+    if let Err(error) = project.forge.update(&Update::Retarget { number, base: base.clone() }).await {
+        // The loop that writes tries again, and explains a refusal.
+        let hand_over =
+            |row: &mut Contribution| row.notes.stack.iter_mut().for_each(crate::Stack::retarget_at_once);
+        project.update(&contribution.id, hand_over).await?;
+        return Err(error.into());
+    }
+    project.update(&contribution.id, |row| row.status.base.clone_from(base)).await
+}
+
 async fn send(
     project: &Project<'_, impl Cluster>,
     contribution: &Contribution,
@@ -258,6 +277,7 @@ async fn send(
         return Ok(Outcome::NeedsRebase);
     }
     project.update(&contribution.id, |row| row.record(&push)).await?;
+    retarget(project, contribution).await?;
     match project.cluster.push(contribution, target.clone(), push.clone()).await {
         Err(Failure::Workflows { cause, answer }) => {
             if cause == WorkflowRefusal::Outdated {

@@ -13,6 +13,8 @@ pub(crate) const DROP: &str = "drop its changes";
 pub(crate) const MOVES: &str = "it is moving to its new base";
 pub(crate) const BASE_IS_GONE: &str = "the branch that it builds on was deleted";
 pub(crate) const ORPHANED: &str = "The forge closed this when the branch below it was merged and deleted. The work is published again in a new pull request.";
+pub(crate) const OUTDATED_COMMITS: &str = "**Merge this by squashing or with a merge commit.** The branch could not be rewritten, so it still has \
+    outdated commits of the pull request below it. Its files are right, but a rebase merge would apply those commits again.";
 pub(crate) const NOT_THE_BOTS: &str =
     "nothing was done, because only issues and the bot's own pull requests can come after others";
 pub(crate) const STACKED_ALREADY: &str =
@@ -126,7 +128,17 @@ pub(crate) fn section(contribution: &Contribution) -> String {
     let notes = &contribution.notes;
     let order = match notes.stack.as_ref().filter(|_| contribution.is_open()).map(crate::stack::Stack::place)
     {
-        Some(Place::On(parent)) => format!("**Builds on {}; merge that first.**", parent.reference),
+        Some(Place::On(parent)) => format!(
+            "**Builds on {}; merge that first.** After a change below, this is a draft until it has followed, and its diff may show more \
+             than its own change meanwhile.",
+            parent.reference
+        ),
+        Some(Place::Target) if notes.stack.as_ref().is_some_and(|stack| !stack.forks().is_empty()) => {
+            format!(
+                "**This is moving onto {}.** Until then, its diff may show more than its own change.",
+                stratavore_forge::text::inert_line(contribution.trunk())
+            )
+        }
         Some(Place::Closed(parent)) => sentence(&closed(&parent.reference)),
         _ => String::new(),
     };

@@ -39,6 +39,10 @@ pub struct Stack {
     pub(crate) last_parent: Option<u64>,
     /// The commits of its base that its pushes were on top of, the newest last.
     forks: Vec<String>,
+    /// The branch that its last push was on top of.
+    pushed_onto: Option<String>,
+    /// The commits of a closed parent have become its own.
+    includes_parent: bool,
     /// The commit and the fork of the last push that was attempted.
     pushing: Option<(String, String)>,
     patch_id: Option<String>,
@@ -204,6 +208,7 @@ impl Stack {
         if is_included {
             self.key = crate::marker::digest(&format!("{} {}", self.key, closed.id));
             self.first_foundation = closed.fork;
+            self.includes_parent = true;
             self.sessions.retain(|name| *name != closed.session);
         }
         // The next survey finds the place.
@@ -212,6 +217,11 @@ impl Stack {
 
     pub(crate) fn refuse_base(&mut self, base: &str) {
         self.refused_base = Some(base.into());
+    }
+
+    /// From now on a new base no longer waits for the move.
+    pub(crate) fn retarget_at_once(&mut self) {
+        self.pushed_onto = None;
     }
 
     pub(crate) fn start_afresh(&mut self) {
@@ -244,11 +254,31 @@ impl Contribution {
         !session.is_guarded && self.notes.stack.as_ref().is_some_and(Stack::needs_guard)
     }
 
+    /// The branch on top of which its next push goes.
+    pub(crate) fn next_base(&self) -> &String {
+        self.notes.stack.as_ref().and_then(Stack::base).unwrap_or(&self.status.base)
+    }
+
+    /// Whether the pull request keeps its old base until the moved change is ready to be pushed. Against the new one, its diff would
+    /// have the work of the former parent all that time.
+    fn moves_before_retarget(&self) -> bool {
+        let Some(stack) = &self.notes.stack else { return false };
+        let can_move_soon = match &stack.place {
+            Place::Target => true,
+            Place::On(parent) => !matches!(parent.health, Health::Failing | Health::Stuck),
+            Place::Waiting { .. } | Place::Closed(_) => false,
+        };
+        can_move_soon
+            && stack.pushed_onto.as_ref() == Some(&self.status.base)
+            && self.notes.obstacle.is_none()
+            && !self.is_stopped()
+    }
+
     /// Whether the session's files are neither examined nor moved now.
     pub(crate) fn is_held_by_stack(&self, session: &Session) -> bool {
         let Some(stack) = &self.notes.stack else { return false };
-        !session.is_planning
-            && (stack.base() != Some(&self.status.base) || (session.is_live && self.lacks_guard(session)))
+        let lacks_base = stack.base() != Some(&self.status.base) && !self.moves_before_retarget();
+        !session.is_planning && (lacks_base || (session.is_live && self.lacks_guard(session)))
     }
 
     /// Whether what is below it lets it be ready. The base excuses failures, so it must be ready itself.
@@ -271,7 +301,7 @@ impl Contribution {
     pub(crate) fn due_retarget(&self) -> Option<Update> {
         let stack = self.notes.stack.as_ref().filter(|_| self.is_open() && self.status.number > 0)?;
         let base = stack.base().filter(|base| **base != self.status.base)?;
-        (stack.refused_base.as_ref() != Some(base))
+        (stack.refused_base.as_ref() != Some(base) && !self.moves_before_retarget())
             .then(|| Update::Retarget { number: self.status.number, base: base.clone() })
     }
 
@@ -351,14 +381,29 @@ impl Contribution {
         }
     }
 
+    /// Says once that the branch could not be rid of commits which its base has dropped.
+    pub(crate) fn tell_of_outdated_commits(&mut self, push: &Push) {
+        let Some(stack) = &self.notes.stack else { return };
+        // A repository that takes only rebases has a comment of its own.
+        if push.has_former_base && !stack.includes_parent && !self.notes.upkeep.is_rebased() {
+            self.say(self.pull_request(), "outdated-commits".into(), texts::OUTDATED_COMMITS.into());
+        }
+    }
+
     /// The branch has `commit`, by an attempt that began with the row `began`.
     pub(crate) fn follow_push(&mut self, began: &Self, session: &Session, commit: &str) {
         let Some(stack) = &mut self.notes.stack else { return };
+        let onto = began.next_base();
+        if began.status.base != *onto {
+            // A reading from before the attempt may have brought the old one back.
+            self.status.base.clone_from(onto);
+        }
+        stack.pushed_onto = Some(onto.clone());
         let has_arrived = began.notes.stack.as_ref().is_some_and(|then| {
             let was_ordered = then.ordered.as_ref().is_some_and(|(to, _)| *to == then.target);
             then.place == Place::Target && (was_ordered || began.status.pushed.is_empty())
         });
-        if has_arrived && stack.place == Place::Target && stack.target == began.status.base {
+        if has_arrived && stack.place == Place::Target && stack.target == *onto {
             self.notes.stack = None;
             return;
         }

@@ -45,7 +45,7 @@ pub struct Target {
     pub signer: Option<Arc<dyn Signer>>,
     /// The files that define CI, besides those at the usual paths. Each may have one `*`, which matches anything.
     pub ci_files: Vec<String>,
-    /// The branch is kept up to date by rebasing, so other people's commits may be replaced by exact copies.
+    /// The branch is kept up to date by rebasing, or moves in a stack, so other people's commits may be replaced by exact copies.
     pub is_rebased: bool,
 }
 
@@ -86,6 +86,8 @@ pub struct Push {
     pub ci_diff: String,
     /// The branch then has a merge commit that its base lacks.
     pub has_merges: bool,
+    /// The branch then has one of [`Target::former_bases`] that its base lacks.
+    pub has_former_base: bool,
     /// The ids of the new commits, the oldest first, without the copies of other people's.
     pub commits: Vec<String>,
     /// Of all new commits, in the same order.
@@ -266,11 +268,20 @@ impl Comparison<'_> {
             ci_diff: if ci_files.is_empty() { String::new() } else { ci_diff.run_to_string()? },
             ci_files,
             has_merges: !merges.run_to_string()?.is_empty(),
+            has_former_base: self.has_former_base(&head)?,
             commits: commits.lines().filter(|id| !copies.contains(*id)).map(Into::into).collect(),
             messages: messages.split_terminator('\0').map(|message| message.trim().into()).collect(),
             foreign: ForeignCommits::find(store, source, &target.given, (&target.base, self.base))?,
             commit: head,
         }))
+    }
+
+    fn has_former_base(&self, head: &str) -> Result<bool> {
+        if self.target.former_bases.is_empty() {
+            return Ok(false);
+        }
+        let above_base = self.store.git("rev-list").args([head, "--not", self.base, "--"]).run_to_string()?;
+        Ok(self.target.former_bases.iter().any(|former| above_base.lines().any(|id| id == former)))
     }
 
     fn find_obstacle(&self, head: &str, commits: &str) -> Result<Judged<Examination>> {

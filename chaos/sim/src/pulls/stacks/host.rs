@@ -17,6 +17,11 @@ fn position(row: &Contribution) -> usize {
     row.session.expect("a session").as_u128() as usize
 }
 
+/// The branch with which the host compares the task's files.
+fn base_of(row: &Contribution, setting: &Setting) -> String {
+    row.commit_rules(setting).stack.and_then(|stack| stack.onto).unwrap_or_else(|| row.status.base.clone())
+}
+
 /// Returns whether there is a conflict.
 fn update(state: &mut State, row: &Contribution, setting: &Setting, has_model: bool) -> bool {
     let branch = (!row.status.pushed.is_empty()).then_some(row.status.branch.as_str());
@@ -90,7 +95,7 @@ impl World {
         facts.runner = Some(RunnerId::from_random(std::array::from_fn(|_| state.random.next() as u8)));
         (facts.activity, facts.is_live, facts.is_woken) = (Activity::Working, true, true);
         (facts.is_guarded, facts.is_last_run_woken) = (run.is_guarded, true);
-        report(state, at, &row.status.base);
+        report(state, at, &base_of(row, setting));
         let world = self.clone();
         self.executor.spawn(OUTSIDE, async move {
             world.wait_up_to(RUN_MS).await;
@@ -102,7 +107,7 @@ impl World {
     pub(in crate::pulls) fn commit_in_stack(&self, row: &Contribution, setting: &Setting) -> Option<String> {
         let state = &mut *self.state();
         let has_conflict = update(state, row, setting, false);
-        report(state, position(row), &row.status.base);
+        report(state, position(row), &base_of(row, setting));
         has_conflict.then(|| "a file".into())
     }
 

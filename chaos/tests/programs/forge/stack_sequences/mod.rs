@@ -149,7 +149,8 @@ impl<'a> Sequence<'a> {
         }
         self.done.push(format!("parents {:?}", Vec::from_iter(self.tasks.iter().map(|task| task.parent))));
         for task in &mut self.tasks {
-            let pull = self.farm.await_ready(&task.name);
+            let row = self.farm.await_pull(&task.name, "ready", "");
+            let pull = self.repo.pull(row["number"].as_u64().unwrap());
             (task.number, task.branch) = (pull.number, pull.branch);
         }
     }
