@@ -69,6 +69,9 @@ pub(crate) struct Drafts {
     unstarted: BTreeSet<String>,
     /// One of those has run later. So the fix of a failure would go untested in a draft.
     pub(crate) miss_ci: bool,
+    /// The base with which the end of a draft has started nothing, and no job has appeared since. Another lift would only cost time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    silent_base: Option<String>,
 }
 
 /// What is known about CI on one commit.
@@ -436,7 +439,9 @@ impl Contribution {
             reading.all().any(|(job, _)| has_run(job) && drafts.unstarted.contains(&job_id(job)));
         if is_final && matches!(self.notes.head.ci.lift, Some(Lift::Done { .. })) {
             drafts.unstarted = reading.with(Class::Skipped).map(job_id).collect();
+            drafts.silent_base = Some(self.status.base.clone());
         }
+        drafts.silent_base.take_if(|_| !reading.is_empty());
     }
 
     /// For CI that has ended without a failure. Returns whether the draft must be lifted first, or what it has skipped may yet begin.
@@ -446,8 +451,10 @@ impl Contribution {
         if self.notes.outbox.is_marked_ready {
             return head.ci.lift.is_some() && has_skipped && !has_waited;
         }
+        let may_start = self.notes.outbox.drafts.silent_base.as_ref() != Some(&self.status.base);
         // What counts as running here is a required job that has not reported.
-        let is_silent = reading.has(Class::Running) || (reading.is_empty() && !head.follows_failure);
+        let is_silent =
+            reading.has(Class::Running) || (reading.is_empty() && !head.follows_failure && may_start);
         let is_partial = has_skipped || (reading.definition.depends_on_draft && !reading.is_empty());
         // After a failure, the draft may be all that keeps CI from beginning.
         let is_withheld = reading.is_empty() && reading.definition.depends_on_draft;

@@ -194,6 +194,27 @@ fn g6_a_draft_that_ci_skips_is_lifted_and_reviewers_wait_for_the_result() {
 }
 
 #[test]
+fn g11_a_draft_is_lifted_again_only_if_that_may_start_ci() {
+    // The jobs after the first lift, the base of the next commit, and whether that is lifted too.
+    let cases: [(Jobs<'_>, &str, bool); 3] =
+        [(&[], "main", false), (&[], "other", true), (&[("a", Passed)], "main", true)];
+    for (jobs, base, is_lifted) in cases {
+        let mut scene = Scene::with_pull_request();
+        report(&mut scene, &[], &[], HOUR_MS);
+        report(&mut scene, jobs, &[], 2 * HOUR_MS);
+        assert_eq!(scene.state(), "ready", "{jobs:?}");
+
+        // As for a move in a stack.
+        scene.row.notes.outbox.is_marked_ready = false;
+        scene.row.status.base = base.into();
+        scene.end_turn(Outcome::Published("c2".into()), turn("Moved.", json!({})));
+        report(&mut scene, &[], &[], 3 * HOUR_MS);
+        let expected = (is_lifted, if is_lifted { "draft" } else { "ready" });
+        assert_eq!((scene.row.notes.head.ci.lift.is_some(), scene.state()), expected, "{jobs:?} {base}");
+    }
+}
+
+#[test]
 fn a_draft_is_not_lifted_while_a_job_runs_or_has_not_passed() {
     for other in [Running, Failed, Cancelled] {
         let mut scene = Scene::with_pull_request();
