@@ -454,7 +454,8 @@ impl Contribution {
             Activity::Waiting(_) | Activity::Asking => is_merged,
             _ => false,
         });
-        if is_merged && is_busy && !orders.stops {
+        // The cluster's own run counts as working while it is being stopped.
+        if is_merged && is_busy && session.is_some_and(|session| !session.is_last_run_woken) {
             self.status.detail = LeftOut::Undecided.detail().into();
         }
         if !orders.stops

@@ -51,6 +51,9 @@ fn g9_a_merge_says_what_it_leaves_out_however_the_run_ends() {
         let case = format!("{is_woken} {activity:?} {tree}");
         let mut scene = Scene::with_further_run(is_woken);
         assert_eq!(scene.merge().stops, is_woken, "{case}");
+        // A run that was told to stop takes a while to end.
+        scene.session().is_woken = false;
+        scene.step();
         assert_eq!(scene.row.status.left_out(), (!is_woken).then_some(LeftOut::Undecided), "{case}");
         scene.store_tree(tree);
         scene.end_run(activity);
