@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 pub use address::{Address, Kind, locate, parse_repository_url};
 pub use ci::{CiDefinition, CiJob, CiRun, CiState, JobKey, LogSource};
+pub use limits::skip_write_gap;
 pub use merging::Merging;
 pub use signing::SigningKey;
 pub use stratavore_outbound::AddressRule;

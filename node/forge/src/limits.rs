@@ -132,6 +132,12 @@ impl Limits {
     }
 }
 
+/// For tests: lets the next write with this token of GitHub go at once.
+#[doc(hidden)]
+pub async fn skip_write_gap(api_url: &str, token: &str) {
+    *Limits::of(Kind::GitHub, api_url, token).next_write.lock().await = Instant::now();
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,6 +7,7 @@ use data_encoding::BASE64;
 use serde_json::json;
 use stratavore_forge::{
     AddressRule, CiState, Error, Kind, Limitation, LogSource, Login, STALL_MAX, ThreadId, connect,
+    skip_write_gap,
 };
 use stratavore_test_forge::Reply;
 
@@ -152,10 +153,11 @@ async fn only_a_server_with_limits_gets_at_most_500_creations_an_hour() {
     forge.configure(|options| options.has_rate_headers = false);
     for _ in 0..501 {
         client.comment(ThreadId::issue(issue), "text").await.unwrap();
+        skip_write_gap(&forge.api_url(), &forge.token()).await;
     }
     forge.configure(|options| options.has_rate_headers = true);
     client.access().await.unwrap();
-    assert_fails!(client.comment(ThreadId::issue(issue), "text"), Limited { wait } if (2000..=3100).contains(&wait.as_secs()));
+    assert_fails!(client.comment(ThreadId::issue(issue), "text"), Limited { wait } if (3000..=3600).contains(&wait.as_secs()));
     client.edit_comment(ThreadId::issue(1), repo.comments(issue)[0].id, "no creation").await.unwrap();
 }
 
