@@ -5,7 +5,6 @@
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
-use tantivy::directory::MmapDirectory;
 use tantivy::indexer::{IndexWriterOptions, LogMergePolicy};
 use tantivy::query::{BooleanQuery, EnableScoring, Query, TermQuery};
 use tantivy::schema::{
@@ -16,6 +15,7 @@ use tantivy::{
     TERMINATED, TantivyDocument, TantivyError, Term,
 };
 
+use super::directory::IndexDirectory;
 use super::words::{excerpt, words};
 use crate::SearchHit;
 
@@ -40,6 +40,7 @@ fn schema() -> Schema {
 
 pub(super) struct Index {
     index: tantivy::Index,
+    directory: IndexDirectory,
     reader: IndexReader,
     /// The writer holds threads and memory, so it exists only while there is work.
     writer: Option<IndexWriter>,
@@ -51,13 +52,14 @@ pub(super) struct Index {
 impl Index {
     pub(super) fn open(dir: &Path) -> Result<Self> {
         crate::disk::make_dir(dir)?;
-        let index = tantivy::Index::open_or_create(MmapDirectory::open(dir)?, schema())?;
+        let directory = IndexDirectory::open(dir)?;
+        let index = tantivy::Index::open_or_create(directory.clone(), schema())?;
         if !index.validate_checksum()?.is_empty() {
             return Err(TantivyError::InternalError("a file does not match its checksum".into()));
         }
         let reader = index.reader_builder().reload_policy(ReloadPolicy::Manual).try_into()?;
         // `needs_commit` starts as true, so that the first commit restarts any merges that a shutdown interrupted.
-        Ok(Self { index, reader, writer: None, needs_commit: true, idle_commits: 0 })
+        Ok(Self { index, directory, reader, writer: None, needs_commit: true, idle_commits: 0 })
     }
 
     /// For each journal, the offset up to which it is indexed.
@@ -143,6 +145,7 @@ impl Index {
     pub(super) fn close(self) {
         // Errors are ignored: any damage is found when the index is opened again.
         self.writer.map(IndexWriter::wait_merging_threads);
+        self.directory.save().ok();
     }
 }
 

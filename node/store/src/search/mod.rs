@@ -5,6 +5,7 @@
 //!
 //! A node's copy of a journal sometimes lacks the beginning. That part is then read from the archive.
 
+mod directory;
 mod index;
 mod similar;
 mod words;

@@ -1,5 +1,8 @@
 //! Tests of search: what it finds, and what it no longer finds.
 
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use stratavore_store::{Key, Timing};
@@ -61,6 +64,55 @@ async fn indexing_resumes_after_a_restart_and_a_damaged_index_is_rebuilt() {
     }
     farm.start(1);
     assert_eq!(farm.found_in(1, "one").await, ["a"]);
+}
+
+const LOST: &str = "never synced";
+
+/// What a power cut can leave of an index that is being written. Only the segments that `meta.json` lists are synced.
+fn index_after_power_cut(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let read_meta = || fs::read_to_string(dir.join("meta.json")).unwrap_or_default().replace('-', "");
+    loop {
+        let meta = read_meta();
+        let mut left = BTreeMap::new();
+        for file in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+            let name = file.file_name().unwrap().to_str().unwrap();
+            let is_synced = name == "meta.json" || meta.contains(name.split('.').next().unwrap());
+            let content = if is_synced { fs::read(&file).ok() } else { Some(LOST.into()) };
+            left.extend(content.map(|content| (file, content)));
+        }
+        if read_meta() == meta {
+            return left;
+        }
+    }
+}
+
+#[tokio::test]
+async fn s3_after_a_power_cut_indexing_resumes_without_a_rebuild_and_no_stray_file_stays() {
+    let mut farm = Farm::plan(1).running().await;
+    let (dir, mut end) = (farm.dir(1).join("index"), 0);
+    // Before the first save, after it, and around the merges of saved segments.
+    let cuts = [3, 70, 72, 75, 80, 89];
+    for line in 1..=89 {
+        end = farm.put(1, &journal("a"), end, format!("word{line}\n")).await;
+        until!(farm.found_in(1, &format!("word{line}")).await == ["a"]);
+        if !cuts.contains(&line) {
+            continue;
+        }
+        let left = index_after_power_cut(&dir);
+        assert_eq!(left.contains_key(&dir.join("meta.json")), line > 60, "after line {line}");
+        farm.stop(1).await;
+        fs::remove_dir_all(&dir).unwrap();
+        fs::create_dir(&dir).unwrap();
+        left.iter().for_each(|(file, content)| fs::write(file, content).unwrap());
+        // A rebuild would remove the whole directory.
+        fs::write(dir.join(".witness"), "").unwrap();
+        farm.start(1);
+        for earlier in 1..=line {
+            until!(farm.found_in(1, &format!("word{earlier}")).await == ["a"]);
+        }
+        until!(!mentions(&dir, LOST));
+        assert!(dir.join(".witness").exists(), "the index was rebuilt after line {line}");
+    }
 }
 
 /// Prints the search times; they are not asserted.
