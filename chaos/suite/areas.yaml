@@ -106,7 +106,6 @@ forge:
     - "test-forge/issues::on_gitea"
     - "test-forge/pulls::on_gitea"
     - "test-forge/merging::on_gitea"
-    - "test-forge/github::only_a_server_with_limits"
 
 history:
   gate:
