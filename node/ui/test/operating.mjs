@@ -65,12 +65,14 @@ async function limits(page) {
   await sees(page, "It was stopped at its time limit.");
   await act(page, "Continue");
   await field(page, "Time limit in minutes").fill("20");
+  await field(page, "Your message").fill("run: sleep 6 ;; say: In time.");
   await page.reload();
   await act(page, "Continue");
   await inspect(page, "operating-time-limit");
   await confirm(page, "Continue");
   await sees(page, "up to 20 min");
-  await cli("kill slow");
+  await page.locator(".agent-said", { hasText: "In time." }).waitFor();
+  await cli("wait slow");
 }
 
 async function prompts() {
