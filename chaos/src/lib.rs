@@ -15,6 +15,7 @@ pub mod forge;
 pub mod http;
 pub mod inbox;
 pub mod load;
+pub mod mcp;
 pub mod memory_group;
 pub mod network;
 pub mod numbered;

@@ -25,7 +25,7 @@ case "${1:-}" in
   history) wanted+=("${history[@]}") ;;
   postgres) wanted+=(initdb) ;;
   chaos) wanted+=(unshare ip bwrap) ;;
-  bench) wanted+=(npm curl chromium "${history[@]}" "${sandboxes[@]}") ;;
+  bench) wanted+=(npm curl chromium strace "${history[@]}" "${sandboxes[@]}") ;;
   package) wanted+=(venv npm readelf rpmbuild qemu-aarch64 arm-libc) ;;
   # What a prebuilt RocksDB is linked with.
   rocksdb) wanted+=(libsnappy.a libz.a liblz4.a) ;;

@@ -1,4 +1,4 @@
-//! `stratavore-sim age`: writes what a year of even use leaves on a node, for the benchmark `year`. Every session has a journal, those
+//! `stratavore-sim age`: writes what a year of even use leaves on a node, for the benchmarks `year` and `daily`. Every session has a journal, those
 //! of the last thirty days have a row, and those of the last week a runner. Every host has a key, and those of the last week a row.
 
 use std::path::PathBuf;
@@ -28,6 +28,9 @@ pub struct Arguments {
     sessions: u64,
     #[arg(long, value_name = "N")]
     hosts: u64,
+    /// The age of the oldest session and host.
+    #[arg(long, value_name = "N", default_value_t = 365)]
+    days: u64,
 }
 
 /// # Errors
@@ -36,12 +39,12 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let (state, _) = stratavore_raft::read_applied_state(&arguments.data_dir)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut rows = runtime.block_on(add_sessions(&state, arguments))?;
-    rows.extend(past_hosts(&state, arguments.hosts)?);
+    rows.extend(past_hosts(&state, arguments.hosts, arguments.days)?);
     Ok(stratavore_raft::fault::add_rows(&arguments.data_dir, &rows)?)
 }
 
-const fn age_ms(number: u64, count: u64) -> u64 {
-    365 * DAY_MS * number / count
+const fn age_ms(number: u64, count: u64, days: u64) -> u64 {
+    days * DAY_MS * number / count
 }
 
 fn random_bytes<const N: usize>(random: &mut Random) -> [u8; N] {
@@ -74,7 +77,7 @@ async fn add_sessions(state: &State, arguments: &Arguments) -> anyhow::Result<Ve
         let name = format!("past-{number}");
         let copy = journal.replacen(&format!("\"{}\"", original.name), &format!("\"{name}\""), 1);
         store.append(&Key::new(id.to_string(), key.epoch, JOURNAL), 0, copy.into()).await?;
-        let age_ms = age_ms(number, arguments.sessions);
+        let age_ms = age_ms(number, arguments.sessions, arguments.days);
         if age_ms >= DropSessions::UNUSED_MS {
             continue;
         }
@@ -105,7 +108,7 @@ async fn add_sessions(state: &State, arguments: &Arguments) -> anyhow::Result<Ve
     Ok(rows)
 }
 
-fn past_hosts(state: &State, count: u64) -> anyhow::Result<Vec<Row>> {
+fn past_hosts(state: &State, count: u64, days: u64) -> anyhow::Result<Vec<Row>> {
     let original = state.hosts().next().context("the cluster has no host to copy")?;
     let mut random = Random::new(0, "hosts");
     let mut rows = Vec::new();
@@ -113,7 +116,7 @@ fn past_hosts(state: &State, count: u64) -> anyhow::Result<Vec<Row>> {
         let id = HostId::from_random(random_bytes(&mut random));
         let spki = random_bytes(&mut random);
         let token = Some(TokenId::from_random(random_bytes(&mut random)));
-        let since = state.now().minus(age_ms(number, count));
+        let since = state.now().minus(age_ms(number, count, days));
         rows.push(Row::Key(KeyRecord {
             spki,
             identity: Actor::Host(id),
@@ -122,7 +125,7 @@ fn past_hosts(state: &State, count: u64) -> anyhow::Result<Vec<Row>> {
             removed: true,
             bearer: None,
         }));
-        if age_ms(number, count) < WEEK_MS {
+        if age_ms(number, count, days) < WEEK_MS {
             rows.push(Row::from(HostRecord {
                 id,
                 name: format!("spot-{number}").parse()?,

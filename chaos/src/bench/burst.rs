@@ -5,7 +5,7 @@ use stratavore_chaos::farm::text;
 use super::start::Bench;
 use crate::bench::{Figure, runner_count};
 
-const CLAUDE: &str = "claude --allowedTools=Bash -p 'run: echo done >>README'";
+pub(super) const CLAUDE: &str = "claude --allowedTools=Bash -p 'run: echo done >>README'";
 
 #[must_use]
 pub fn run() -> Vec<Figure> {

@@ -14,7 +14,7 @@ const FILES: u64 = 80_000;
 const LINES: usize = 250;
 const SANDBOX: &str = "--isolation sandbox";
 /// Names a repository to use in place of the generated one. It needs a `README`.
-const TREE_VARIABLE: &str = "STRATAVORE_BENCH_TREE";
+pub(super) const TREE_VARIABLE: &str = "STRATAVORE_BENCH_TREE";
 
 /// Like source code, it has 16 files in a directory, and compresses to about a quarter.
 fn write_tree(to: &mut impl Write) -> std::io::Result<()> {

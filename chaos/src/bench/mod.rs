@@ -7,7 +7,7 @@ pub mod burst;
 pub mod control_rss;
 pub mod corrections;
 pub mod crowd;
-pub mod delivery;
+pub mod daily;
 pub mod docker;
 pub mod durable;
 pub mod events;
@@ -42,6 +42,7 @@ pub mod stacks;
 pub mod start;
 pub mod status;
 pub mod steps;
+pub mod syncs;
 pub mod test_report;
 pub mod waiting;
 pub mod year;
@@ -92,7 +93,7 @@ impl Effort {
     }
 }
 
-/// How many runners `fleet`, `events` and `quiet-pulls` launch, and how many sessions `year` has:
+/// How many runners `fleet`, `events` and `quiet-pulls` launch, and how many sessions `year`, `daily` and `syncs` have:
 /// `usual`, unless `STRATAVORE_BENCH_RUNNERS` asks for another number.
 fn runner_count(usual: u32) -> u32 {
     let wanted = std::env::var("STRATAVORE_BENCH_RUNNERS");
@@ -109,7 +110,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; three-node benchmarks come after single-node ones.
-pub const ALL: [Benchmark; 61] = [
+pub const ALL: [Benchmark; 62] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -129,7 +130,7 @@ pub const ALL: [Benchmark; 61] = [
     Benchmark { name: "proxy", run: |_| proxy::overhead() },
     Benchmark { name: "sandbox", run: sandbox::start },
     Benchmark { name: "evidence", run: evidence::run },
-    Benchmark { name: "delivery", run: |_| delivery::run() },
+    Benchmark { name: "daily", run: daily::run },
     Benchmark { name: "slow-suite", run: |_| slow_suite::run() },
     Benchmark { name: "first-result", run: |_| first_result::run() },
     Benchmark { name: "test-report", run: |_| test_report::run() },
@@ -139,6 +140,7 @@ pub const ALL: [Benchmark; 61] = [
     Benchmark { name: "egress", run: sandbox::downloads },
     Benchmark { name: "start", run: |_| start::history() },
     Benchmark { name: "large-tree", run: |_| large_tree::run() },
+    Benchmark { name: "syncs", run: |_| syncs::per_task() },
     Benchmark { name: "burst", run: |_| burst::run() },
     Benchmark { name: "environment", run: |_| start::environment() },
     Benchmark { name: "label", run: |_| forge::label() },

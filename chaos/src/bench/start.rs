@@ -38,8 +38,11 @@ impl Bench {
 
     /// Three nodes, and hosts that run as this user, as those of `up` do. The project has no quota to speak of.
     pub(super) fn local(hosts: usize) -> Self {
-        let mut farm =
-            SessionFarm::around(Plan::default().nodes(3).slots(1000).agents(0).own_sessions().start());
+        Self::local_with(Plan::default().own_sessions(), hosts)
+    }
+
+    pub(super) fn local_with(plan: Plan, hosts: usize) -> Self {
+        let mut farm = SessionFarm::around(plan.nodes(3).slots(1000).agents(0).start());
         let path = format!(
             "{}:{}",
             stratavore_stub::programs().display(),

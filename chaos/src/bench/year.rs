@@ -21,6 +21,21 @@ const IDLE: Duration = Duration::from_secs(60);
 /// For the first start, which indexes every journal.
 const INDEXING_TIMEOUT: Duration = Duration::from_secs(1800);
 
+/// Gives the farm's only node copies of its only session and host, spread over the last `days`.
+pub(super) fn age(farm: &mut SessionFarm, sessions: u32, hosts: u32, days: u32) {
+    farm.stop_node_at(0);
+    let mut age = Command::new(Binaries::locate().sim());
+    age.args(format!("age --sessions {sessions} --hosts {hosts} --days {days}").split(' '));
+    assert!(age.arg("--data-dir").arg(farm.node_data()).status().expect("run the simulator").success());
+    farm.start_node();
+    eventually_true("the node to have indexed the sessions", INDEXING_TIMEOUT, || {
+        sleep(Duration::from_secs(2));
+        let succeeds = |arguments: &[&str]| farm.cli(arguments).code == Some(0);
+        succeeds(&["sessions", "show", &format!("past-{sessions}")])
+            && succeeds(&["sessions", "--search", "unsaid"])
+    });
+}
+
 struct AgedFarm {
     farm: SessionFarm,
     sessions: u32,
@@ -39,23 +54,7 @@ impl AgedFarm {
         let name = farm.chat(&[]);
         farm.turn(&name, "hello");
         farm.rest(&name);
-        farm.stop_node_at(0);
-        let mut age = Command::new(Binaries::locate().sim());
-        age.args([
-            "age",
-            "--sessions",
-            &sessions.to_string(),
-            "--hosts",
-            &(sessions / SESSIONS_PER_HOST).to_string(),
-        ]);
-        assert!(age.arg("--data-dir").arg(&data).status().expect("run the simulator").success());
-        farm.start_node();
-        eventually_true("the node to have indexed the sessions", INDEXING_TIMEOUT, || {
-            sleep(Duration::from_secs(2));
-            let succeeds = |arguments: &[&str]| farm.cli(arguments).code == Some(0);
-            succeeds(&["sessions", "show", &format!("past-{sessions}")])
-                && succeeds(&["sessions", "--search", "unsaid"])
-        });
+        age(&mut farm, sessions, sessions / SESSIONS_PER_HOST, 365);
         Self { farm, sessions, _disk: disk }
     }
 

@@ -104,7 +104,7 @@ impl LocalFarm {
             agents: Vec::new(),
             network: None,
         };
-        for name in ["home", "run", "tmp", "logs", "work"] {
+        for name in ["home", "run", "tmp", "logs", "work", "calls"] {
             std::fs::create_dir_all(farm.root().join(name)).expect("make the farm's directories");
         }
         // XDG_RUNTIME_DIR must be private, or programs rightly refuse it.
@@ -213,6 +213,13 @@ impl LocalFarm {
         let mut command = self.command_at(place, wrapper.as_ref());
         command.args(arguments).arg(program);
         command
+    }
+
+    /// A line for each sync and each start of a program so far, if the plan is [`Plan::traced`].
+    #[must_use]
+    pub fn traced_calls(&self) -> String {
+        let files = std::fs::read_dir(self.path("calls")).expect("strace's directory").flatten();
+        files.map(|file| std::fs::read_to_string(file.path()).expect("strace's output") + "\n").collect()
     }
 
     /// Every live process of this farm, runners and shims included.

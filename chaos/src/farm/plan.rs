@@ -88,6 +88,14 @@ impl Plan {
         self
     }
 
+    /// Runs nodes and agents under strace, for [`LocalFarm::traced_calls`]. It replaces [`Self::own_sessions`].
+    #[must_use]
+    pub fn traced(mut self) -> Self {
+        const CALLS: &str = "--trace=fsync,fdatasync,syncfs,sync_file_range,execve";
+        self.wrapper = &["strace", "-D", "-ff", "-qqy", "-s200", "--seccomp-bpf", CALLS, "-o../calls/thread"];
+        self
+    }
+
     /// Adds a label `key=value` to every host.
     #[must_use]
     pub fn label(mut self, label: &str) -> Self {

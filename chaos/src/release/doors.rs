@@ -1,12 +1,11 @@
 //! What a release offers over REST and MCP: the descriptions that it serves, and the fields of real answers.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, Lines, Write};
-use std::process::{Child, ChildStdout, Stdio};
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::farm::{LocalFarm, text};
+use crate::mcp::Mcp;
 use crate::rest::{self, Rest};
 
 use super::life::Life;
@@ -61,7 +60,7 @@ pub(super) fn rest_operations(farm: &LocalFarm) -> BTreeSet<String> {
 /// Lists every tool with its arguments and results.
 pub(super) fn mcp_tools(farm: &LocalFarm) -> BTreeSet<String> {
     let mut lines = Vec::new();
-    for tool in list(&Mcp::start(farm).call("tools/list", &json!({}))["tools"]) {
+    for tool in list(&Mcp::start(farm, super::sessions::PROJECT).call("tools/list", &json!({}))["tools"]) {
         let name = text(tool, "name");
         describe(&format!("{name} takes"), &tool["inputSchema"], &mut lines);
         describe(&format!("{name} gives"), &tool["outputSchema"], &mut lines);
@@ -86,7 +85,7 @@ impl Life<'_> {
     }
 
     pub(super) fn mcp_calls(&mut self) {
-        let mut server = Mcp::start(self.farm);
+        let mut server = Mcp::start(self.farm, super::sessions::PROJECT);
         for (tool, arguments) in [
             (
                 "start_session",
@@ -105,48 +104,5 @@ impl Life<'_> {
         let refusal =
             server.call("tools/call", &json!({"name": "read_session", "arguments": {"session": "none"}}));
         self.seen.answers.add_value("a tool's refusal", &refusal);
-    }
-}
-
-/// A running `stratavore mcp`.
-struct Mcp {
-    child: Child,
-    lines: Lines<BufReader<ChildStdout>>,
-    sent: u64,
-}
-
-impl Mcp {
-    fn start(farm: &LocalFarm) -> Self {
-        let mut command = farm.cli_command(&["mcp", "--project", super::sessions::PROJECT]);
-        let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("start the server");
-        let lines = BufReader::new(child.stdout.take().expect("a pipe")).lines();
-        let (mut server, about) = (Self { child, lines, sent: 0 }, json!({"name": "record", "version": "1"}));
-        server.call(
-            "initialize",
-            &json!({"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": about}),
-        );
-        server.send(&json!({"jsonrpc": "2.0", "method": "notifications/initialized"}));
-        server
-    }
-
-    fn send(&mut self, message: &Value) {
-        writeln!(self.child.stdin.as_mut().expect("a pipe"), "{message}").expect("write to the server");
-    }
-
-    fn call(&mut self, method: &str, params: &Value) -> Value {
-        self.sent += 1;
-        self.send(&json!({"jsonrpc": "2.0", "id": self.sent, "method": method, "params": params}));
-        let mut messages = self.lines.by_ref().map_while(Result::ok).flat_map(|line| line.parse::<Value>());
-        let mut response = messages.find(|message| message["id"] == self.sent).expect("a response");
-        assert!(response["error"].is_null(), "{method}: {response}");
-        response["result"].take()
-    }
-}
-
-impl Drop for Mcp {
-    fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
     }
 }
