@@ -27,7 +27,8 @@ the host's, such as `chromium` with `chromedriver`, and name those packages here
 for a person, so start Chromium with `--no-proxy-server --host-resolver-rules='MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1'`.
 - `workspace.refresh` is one shell script that runs at every start, after the services are up. Use it for migrations. A server that \
 it starts in the background keeps running.
-- `checks.commands` lists the checks in order, each as a command or as `{name, dir, run}`. Each has a shell of its own.";
+- `checks.commands` lists the checks in order, each as a command or as `{name, dir, run}`. Each has a shell of its own. Let a check of \
+tests call only the test runner, and prepare what it needs in the refresh, so that single failing tests can be told apart.";
 
 const SERVERS: &str = "- `workspace.services` runs real servers on localhost without Docker, with empty data at every start: \
 `{postgres: {version: \"16\", user: app, password: test, database: app_test, extensions: [vector]}, redis: \"7\"}`. The other two are \
@@ -147,6 +148,12 @@ impl<L: Lab> Setup<L> {
             None if draft.preview.is_none() => "The file passes as it is, but has no preview.".into(),
             None => "The checks pass.".into(),
         });
+        let doubts = proof.findings.iter().filter(|found| found.counts()).filter_map(|found| {
+            found.failed_tests().next()?;
+            Some(format!("{}, in `{}`", found.report.as_ref()?.doubt.as_ref()?, found.label()))
+        });
+        parts
+            .extend(list("Failing tests could be excused if they explained the whole failure, but:", doubts));
         parts.extend(Some(proof.details.trim().to_owned()).filter(|details| !details.is_empty()));
         if let Some(failure) = &proof.preview_failure {
             let log = &failure.output;
