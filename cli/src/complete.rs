@@ -53,10 +53,14 @@ pub(crate) fn runners() -> ArgValueCompleter {
     })
 }
 
-/// Names of the coding agents' sessions.
+/// Names of the most recently active sessions. A list of all could take longer than [`ANSWER_TIMEOUT`].
 pub(crate) fn sessions() -> ArgValueCompleter {
     cluster_completer(async |app| {
-        let (sessions, _) = crate::session::list(app, Default::default()).await?;
+        let request = stratavore_proto::v1::ListSessionsRequest {
+            newest: crate::session::NEWEST_MAX,
+            ..Default::default()
+        };
+        let (sessions, _) = crate::session::list(app, request).await?;
         Ok(sessions.into_iter().map(|session| (session.name, session.state)).collect())
     })
 }

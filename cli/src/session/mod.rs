@@ -73,6 +73,9 @@ pub(crate) async fn get_or_adopt(app: &App, name: &str) -> Result<Session> {
         .unwrap_or_default())
 }
 
+/// The most sessions that `newest` of a [`ListSessionsRequest`] can ask for.
+pub(crate) const NEWEST_MAX: u32 = 500;
+
 /// Returns all matching sessions, the most recently active first. Sessions in the state `found` are listed only if the request
 /// asks for them. The returned number says how many `found` sessions were left out.
 pub(crate) async fn list(app: &App, mut request: ListSessionsRequest) -> Result<(Vec<Session>, u32)> {

@@ -197,6 +197,8 @@ struct DiffJson {
 #[derive(Debug, Serialize)]
 struct SessionListJson {
     total: usize,
+    /// If not, older sessions may match too.
+    counted_all: bool,
     sessions: Vec<BriefSessionJson>,
 }
 
@@ -408,15 +410,17 @@ impl<'a> Tools<'a> {
                 .transpose()
                 .map_err(Failure::usage)?,
             search: arguments.search.unwrap_or_default(),
+            newest: session::NEWEST_MAX,
             ..Default::default()
         };
         let (matching, _) = session::list(self.app, request).await?;
         let sessions: Vec<_> = matching
             .iter()
-            .take(arguments.limit.unwrap_or(50).min(500))
+            .take(arguments.limit.unwrap_or(50).min(session::NEWEST_MAX as usize))
             .map(BriefSessionJson::from)
             .collect();
-        Ok(SessionListJson { total: matching.len(), sessions })
+        let counted_all = matching.len() < session::NEWEST_MAX as usize;
+        Ok(SessionListJson { total: matching.len(), counted_all, sessions })
     }
 
     /// Stops a session and waits until it has ended, so that the caller can use the freed quota immediately.
