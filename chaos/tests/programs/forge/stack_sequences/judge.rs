@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use stratavore_chaos::eventually::eventually;
-use stratavore_chaos::farm::text;
 use stratavore_chaos::sessions::TIMEOUT;
 
 use super::Sequence;
@@ -37,8 +36,9 @@ impl Sequence<'_> {
             if tasks.iter().all(|at| is_met(&self.tasks[*at])) {
                 return Ok(());
             }
-            let line =
-                |row: &Value| ["session", "state", "base", "detail"].map(|key| text(row, key)).join(" ");
+            let line = |row: &Value| {
+                ["session", "state", "base", "detail"].map(|key| row[key].to_string()).join(" ")
+            };
             Err(format!("{:#?}", Vec::from_iter(rows.iter().map(line))))
         });
     }
