@@ -122,7 +122,7 @@ fn g12_a_child_keeps_a_persons_commit_through_a_rewrite_a_conflict_and_a_closed_
     farm.await_comment(api.number, "which was closed without a merge");
     farm.answer("api", "closed without a merge", &["drop its changes"]);
     await_own_change(&farm, "api", "main", &["src/note", "src/shared"]);
-    assert_eq!(commits_of_writer(&farm, &format!("main..{}", api.branch)), ["Add a note"]);
+    assert!(farm.repo.log(&format!("{}..{colleagues}", api.branch)).is_empty());
 }
 
 fn commits_of_writer(farm: &ForgeFarm, range: &str) -> Vec<String> {
