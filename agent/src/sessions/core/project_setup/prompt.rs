@@ -148,12 +148,6 @@ impl<L: Lab> Setup<L> {
             None if draft.preview.is_none() => "The file passes as it is, but has no preview.".into(),
             None => "The checks pass.".into(),
         });
-        let doubts = proof.findings.iter().filter(|found| found.counts()).filter_map(|found| {
-            found.failed_tests().next()?;
-            Some(format!("{}, in `{}`", found.report.as_ref()?.doubt.as_ref()?, found.label()))
-        });
-        parts
-            .extend(list("Failing tests could be excused if they explained the whole failure, but:", doubts));
         parts.extend(Some(proof.details.trim().to_owned()).filter(|details| !details.is_empty()));
         if let Some(failure) = &proof.preview_failure {
             let log = &failure.output;

@@ -152,14 +152,6 @@ fn the_agent_is_asked_only_if_something_is_left() {
 }
 
 #[test]
-fn the_agent_learns_why_failing_tests_are_not_excused() {
-    for (tests, is_told) in [("abC!?", true), ("abC!", false), ("aBC!", false), ("ab!?", false)] {
-        let message = setup(tests, "-", Order::default()).begin().message.unwrap();
-        assert_eq!(message.contains("the command stopped at a failure"), is_told, "{tests}: {message}");
-    }
-}
-
-#[test]
 fn tests_run_once_while_the_rules_give_up_a_lint_and_the_agent_sees_why() {
     let mut setup = setup("abc", "-!", Order::default());
     let message = setup.begin().message.unwrap();
