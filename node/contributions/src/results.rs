@@ -82,7 +82,7 @@ impl Contribution {
             ownership,
             is_rebased: self.notes.upkeep.is_rebased() || self.is_stacked(),
             foundation_ref: self.notes.stack.as_ref().map(crate::Stack::foundation_ref),
-            former_bases: self.notes.stack.as_ref().map(|stack| stack.forks().to_vec()).unwrap_or_default(),
+            former_bases: self.notes.stack.as_ref().map(crate::Stack::former_bases).unwrap_or_default(),
             ..Target::default()
         }
     }

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use stratavore_checkpoint::{Examination, Merge, Push, Remote, Signer, Target, TargetSurvey, Workbench};
+use stratavore_checkpoint::{
+    Examination, Merge, Push, Remote, Restack, Signer, Target, TargetSurvey, Workbench,
+};
 use stratavore_contributions::loops::{Cluster, Failure, Result};
 use stratavore_contributions::merge_checks::Progress;
 use stratavore_contributions::{Act, Contribution, Facts, Orders, Question, Run, Setting, Turn};
@@ -361,6 +363,16 @@ impl Cluster for ProjectCluster {
         };
         let Secrets(secrets) = self.secrets(&session);
         Ok(Box::pin(self.sessions.examine(&self.project, session.id, target, secrets)).await?)
+    }
+
+    async fn restack(&self, target: Target, fork: String) -> Result<Restack> {
+        let forge =
+            self.term.raft.read(|state| state.forge(&self.project).cloned()).ok_or(Failure::Outdated)?;
+        let Account { name, email } = self.sessions.forges.client(&forge)?.account().await?;
+        let committer = format!("{name} <{email}> {} +0000", self.now_ms() / 1000);
+        let target = Target { remote: self.remote(false).await?, signer: self.signer().await?, ..target };
+        let restack = move |bench: &mut Workbench| bench.restack(&target, &fork, &committer);
+        Ok(Box::pin(self.sessions.on_workbench(&self.project, restack)).await?)
     }
 
     async fn push(&self, contribution: &Contribution, target: Target, push: Push) -> Result<()> {

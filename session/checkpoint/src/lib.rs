@@ -124,8 +124,8 @@ pub use value_search::Searches;
 pub use variant::{Overlay, REVIEW_GUIDE, REVIEW_PATCH, REVIEW_TASK, Variant};
 pub use vault::{Vault, would_leave_out};
 pub use workbench::{
-    Conflicts, Contender, Examination, ForeignCommits, Merge, Ownership, Pairing, Push, Signer, Target,
-    TargetCommit, TargetSurvey, Workbench, WorkflowRefusal, find_keys, has_git_lfs,
+    Conflicts, Contender, Examination, ForeignCommits, Merge, Ownership, Pairing, Push, Restack, Signer,
+    Target, TargetCommit, TargetSurvey, Workbench, WorkflowRefusal, find_keys, has_git_lfs,
 };
 pub use worktree::{clone_for_sandbox, clone_work_tree, main_work_tree, remote_urls, switch_to_new_branch};
 

@@ -198,6 +198,16 @@ pub struct StackRules {
     pub is_unmerged: bool,
     /// Only a guarded run may take its files.
     pub needs_guard: bool,
+    /// The leader's copies of the published change that the session may not have seen.
+    pub restacked: Vec<Restacked>,
+}
+
+/// A published change as the leader has replayed it on a newer base.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restacked {
+    pub commit: String,
+    /// The commit below the change.
+    pub fork: String,
 }
 
 /// The session's newest merged pull request, on which all of its later work builds.

@@ -180,10 +180,11 @@ impl Branch<'_> {
                 Some(last) => self.messages_after(last)?.unwrap_or_else(subject),
                 None => merge_subject(name),
             };
+            let dropped = dropped.map(|last| self.with_foundation(last)).transpose()?;
             let overruled = self.bring_in(tip, dropped.as_deref(), is_base)?;
             notes.push(match dropped {
                 Some(_) if rules.follows_base => format!("your branch now begins at the tip of origin/{name}, with only your unpublished changes on top"),
-                Some(_) => format!("a person has rewritten origin/{name}, and only your unpublished changes were put on top of it"),
+                Some(_) => format!("origin/{name} was rewritten, and only your unpublished changes were put on top of it"),
                 None => format!("new commits of origin/{name} were merged into your branch"),
             });
             if !overruled.is_empty() {

@@ -100,6 +100,34 @@ impl Branch<'_> {
         self.join(&known)
     }
 
+    /// `published` with what the session has since merged from below, which is not its unpublished work either.
+    pub(super) fn with_foundation(&self, published: String) -> io::Result<String> {
+        let git = self.git;
+        let recorded = self.publishing.rules.stack.as_ref().and_then(|it| git.commit_of(&it.foundation_ref));
+        let is_merged_since = |id: &String| git.is_ancestor(id, "HEAD") && !git.is_ancestor(id, &published);
+        let Some(foundation) = recorded.filter(is_merged_since) else { return Ok(published) };
+        // A conflict keeps its markers, so that its resolution conflicts again.
+        let merge =
+            git.command("merge-tree --write-tree --no-messages").args([&published, &foundation]).output()?;
+        let output = String::from_utf8_lossy(&merge.stdout);
+        let tree = output.lines().next().unwrap_or_default();
+        git.run_as_author("commit-tree -m joined -p", &[&published, "-p", &foundation, tree])
+    }
+
+    /// Records the foundation of the leader's copy of the change, once HEAD has been put on that copy.
+    fn follow_restack(&self, stack: &StackRules) -> io::Result<()> {
+        let git = self.git;
+        let Some(copy) = stack.restacked.iter().find(|copy| git.is_ancestor(&copy.commit, "HEAD")) else {
+            return Ok(());
+        };
+        match git.commit_of(&stack.foundation_ref) {
+            Some(recorded) if git.is_ancestor(&recorded, "HEAD") => return Ok(()),
+            Some(recorded) => _ = git.run("update-ref", &[&previous_ref(stack), &recorded])?,
+            None => {}
+        }
+        git.run("update-ref", &[&stack.foundation_ref, &copy.fork]).map(drop)
+    }
+
     /// Whether `commit` is a mark on a commit of HEAD. Its uncommitted files have then gone into the session's own commits.
     fn is_mark_in_head(&self, commit: &str) -> bool {
         let marks = self.git.run("for-each-ref --points-at", &[commit, HANDED_REFS]);
@@ -252,6 +280,7 @@ impl Steward<'_> {
         let (Some(stack), Some(tip)) = (stack, &publishing.base_tip) else { return Ok(None) };
         let branch = Branch { is_beside_program, ..self.any_branch() };
         let git = branch.git;
+        branch.follow_restack(stack)?;
         let has_tip = git.is_ancestor(tip, "HEAD");
         if publishing.rules.follows_base {
             // Such a session has kept to the tip already.

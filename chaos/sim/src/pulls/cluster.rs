@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use stratavore_checkpoint::{Examination, Merge, Push, Target, TargetSurvey};
+use stratavore_checkpoint::{Examination, Merge, Push, Restack, Target, TargetSurvey};
 use stratavore_contributions::loops::{
     ArrivalLoop, Cluster, Failure, GitLoop, MergeLoop, PollLoop, Project, Result, SessionLoop, WriteLoop,
 };
@@ -342,6 +342,11 @@ impl Cluster for Leader {
                 ..Push::default()
             }),
         })
+    }
+
+    async fn restack(&self, target: Target, fork: String) -> Result<Restack> {
+        self.git().await?;
+        Ok(self.world.restack(&target, &fork))
     }
 
     async fn push(&self, contribution: &Contribution, _: Target, push: Push) -> Result<()> {

@@ -268,7 +268,14 @@ fn g11_many_combinations_of_workflows_come_to_rest() {
 fn g12_each_pull_request_of_a_stack_shows_its_own_edits_and_main_gets_each_once() {
     let play = |seed| stacks::play(seed).unwrap_or_else(|complaint| panic!("seed {seed}: {complaint}"));
     let all = Vec::from_iter((1..9).map(play));
-    for kind in ["failing parent", "deleted branch", "closed parent", "conflict in a stack", "signed stack"] {
+    for kind in [
+        "failing parent",
+        "deleted branch",
+        "closed parent",
+        "conflict in a stack",
+        "signed stack",
+        "restack",
+    ] {
         assert!(all.iter().any(|tally| tally.get(kind) > Some(&0)), "no {kind}");
     }
 }

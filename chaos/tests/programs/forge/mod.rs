@@ -42,6 +42,7 @@ mod publishing;
 mod pushes;
 mod reactions;
 mod requests;
+mod restacks;
 mod rounds;
 mod sequences;
 mod stack_sequences;

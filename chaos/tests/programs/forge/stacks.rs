@@ -14,14 +14,14 @@ use stratavore_test_forge::{Kind, Pull, Repo};
 use super::changes::{changed_paths, checked_farm};
 use super::{farm, mention};
 
-fn run(farm: &ForgeFarm, name: &str, after: Option<&str>, script: &str) {
+pub(super) fn run(farm: &ForgeFarm, name: &str, after: Option<&str>, script: &str) {
     let after = after.into_iter().flat_map(|parent| ["--after", parent]);
     farm.cli(&Vec::from_iter(["run", "-d", "--pr", "--name", name, script].into_iter().chain(after))).ok();
 }
 
 /// Waits until the session's pull request is ready on the tip of `base`, and differs from that in exactly these files.
 #[track_caller]
-fn await_own_change(farm: &ForgeFarm, session: &str, base: &str, paths: &[&str]) -> Pull {
+pub(super) fn await_own_change(farm: &ForgeFarm, session: &str, base: &str, paths: &[&str]) -> Pull {
     let repo = &farm.repo;
     eventually(&format!("{session} to change {paths:?} in {base}"), TIMEOUT, || {
         let rows = farm.pulls();

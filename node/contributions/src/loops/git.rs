@@ -7,6 +7,7 @@ use std::sync::Arc;
 use stratavore_checkpoint::{Examination, Push, Target, WorkflowRefusal};
 use stratavore_forge::{Error, Update};
 
+use super::restack::Restacker;
 use super::{Cluster, Failure, Project, Result, Retries};
 use crate::contribution::Contribution;
 use crate::facts::{Activity, Session, Turn};
@@ -19,6 +20,7 @@ use crate::upkeep::UpdateMethod;
 #[derive(Debug, Default)]
 pub struct GitLoop {
     retries: Retries,
+    restacker: Restacker,
     /// By contribution, the time of its head and the commit of its base at the last trial merge.
     compared: BTreeMap<String, (u64, String)>,
     compared_at_ms: u64,
@@ -28,6 +30,7 @@ pub struct GitLoop {
 impl GitLoop {
     pub async fn round(&mut self, project: &Project<'_, impl Cluster>) {
         let (cluster, forge) = (project.cluster, &project.setting.forge);
+        Box::pin(self.restacker.pass(project, None)).await;
         for listed in cluster.contributions() {
             if !listed.is_open() || !self.retries.is_due(&listed.id, cluster.now_ms()) {
                 continue;
@@ -36,7 +39,8 @@ impl GitLoop {
             let Some(contribution) = cluster.contribution(&listed.id) else { continue };
             let result = match cluster.facts(&contribution).session {
                 Some(session) if contribution.needs_examination(&session) && !session.is_checking() => {
-                    Box::pin(publish(project, &contribution, session)).await
+                    let work = Box::pin(publish(project, &contribution, session));
+                    Box::pin(self.restacker.beside(project, &contribution.id, work)).await
                 }
                 None if contribution.session.is_some() => cluster.find_session(&contribution).await,
                 _ => continue,
@@ -250,7 +254,7 @@ async fn learn_update_method(
 }
 
 /// Gives a pull request the base onto which its change has moved. That comes before the push, so that CI runs against the new base.
-async fn retarget(project: &Project<'_, impl Cluster>, contribution: &Contribution) -> Result<()> {
+pub(super) async fn retarget(project: &Project<'_, impl Cluster>, contribution: &Contribution) -> Result<()> {
     let (number, base) = (contribution.status.number, contribution.next_base());
     if *base == contribution.status.base {
         return Ok(());

@@ -9,13 +9,14 @@ mod ci;
 mod git;
 mod merge;
 mod poll;
+mod restack;
 mod write;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stratavore_checkpoint::{Examination, Merge, Push, Target, TargetSurvey, WorkflowRefusal};
+use stratavore_checkpoint::{Examination, Merge, Push, Restack, Target, TargetSurvey, WorkflowRefusal};
 use stratavore_forge::Forge;
 use stratavore_journal::publishing::Image;
 use stratavore_model::command::RecordPoll;
@@ -84,6 +85,8 @@ pub trait Cluster: Sync {
         contribution: &Contribution,
         target: Target,
     ) -> impl Future<Output = Result<Examination>> + Send;
+    /// Replays the pushed change, which is on top of `fork`, on the tip of the target's base. It pushes nothing.
+    fn restack(&self, target: Target, fork: String) -> impl Future<Output = Result<Restack>> + Send;
     fn push(
         &self,
         contribution: &Contribution,

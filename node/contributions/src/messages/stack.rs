@@ -15,6 +15,7 @@ pub(crate) const BASE_IS_GONE: &str = "the branch that it builds on was deleted"
 pub(crate) const ORPHANED: &str = "The forge closed this when the branch below it was merged and deleted. The work is published again in a new pull request.";
 pub(crate) const OUTDATED_COMMITS: &str = "**Merge this by squashing or with a merge commit.** The branch could not be rewritten, so it still has \
     outdated commits of the pull request below it. Its files are right, but a rebase merge would apply those commits again.";
+const MIXED_DIFF: &str = "**Its diff may show more than its own change for now.** The agent has to move it, for example because of a conflict.";
 pub(crate) const NOT_THE_BOTS: &str =
     "nothing was done, because only issues and the bot's own pull requests can come after others";
 pub(crate) const STACKED_ALREADY: &str =
@@ -129,13 +130,12 @@ pub(crate) fn section(contribution: &Contribution) -> String {
     let order = match notes.stack.as_ref().filter(|_| contribution.is_open()).map(crate::stack::Stack::place)
     {
         Some(Place::On(parent)) => format!(
-            "**Builds on {}; merge that first.** After a change below, this is a draft until it has followed, and its diff may show more \
-             than its own change meanwhile.",
+            "**Builds on {}; merge that first.** After a change below, this is a draft until it has followed and is checked again.",
             parent.reference
         ),
-        Some(Place::Target) if notes.stack.as_ref().is_some_and(|stack| !stack.forks().is_empty()) => {
+        Some(Place::Target) if notes.stack.as_ref().is_some_and(|stack| !stack.former_bases().is_empty()) => {
             format!(
-                "**This is moving onto {}.** Until then, its diff may show more than its own change.",
+                "**This is moving onto {}.** It is a draft until it is checked there.",
                 stratavore_forge::text::inert_line(contribution.trunk())
             )
         }
@@ -150,5 +150,6 @@ pub(crate) fn section(contribution: &Contribution) -> String {
         };
         format!("The last push moved this onto a newer base. {how}.")
     });
-    paragraphs([order, moved.unwrap_or_default()])
+    let mixed = contribution.shows_other_changes().then_some(MIXED_DIFF);
+    paragraphs([order, mixed.unwrap_or_default().into(), moved.unwrap_or_default()])
 }

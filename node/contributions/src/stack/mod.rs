@@ -1,17 +1,19 @@
 //! Keeps a pull request that builds on another one correct (rule G12): decides its base, when its change moves, and whether it may be
-//! ready. [`place`] finds what is below it, and the session's host moves the change.
+//! ready. [`place`] finds what is below it, [`restack`] keeps its diff its own, and the session's host moves and checks the change.
 
 mod blockers;
 mod place;
+mod restack;
 
 use serde::{Deserialize, Serialize};
 use stratavore_checkpoint::Push;
 use stratavore_forge::Update;
-use stratavore_journal::publishing::StackRules;
+use stratavore_journal::publishing::{Restacked, StackRules};
 use stratavore_model::forge::{ContributionRecord, ContributionState};
 
 pub(crate) use self::blockers::{After, Blockers};
 pub(crate) use self::place::survey;
+pub(crate) use self::restack::DueRestack;
 use crate::contribution::{Cause, Contribution, Notes, ObstacleKind};
 use crate::facts::{Activity, Facts, Session};
 use crate::messages::stack as texts;
@@ -39,8 +41,14 @@ pub struct Stack {
     pub(crate) last_parent: Option<u64>,
     /// The commits of its base that its pushes were on top of, the newest last.
     forks: Vec<String>,
-    /// The branch that its last push was on top of.
+    /// The branch that its last push was on top of. `None` if a new base is not to wait for the next push.
     pushed_onto: Option<String>,
+    /// The leader's copies of the pushed change, until the session has published again. The last may not have reached the forge.
+    restacked: Vec<Restacked>,
+    /// A digest of the commits for which the leader has last tried to make one.
+    restack_tried: String,
+    /// That has failed, and the session has not published since.
+    is_restack_left: bool,
     /// The commits of a closed parent have become its own.
     includes_parent: bool,
     /// The commit and the fork of the last push that was attempted.
@@ -129,8 +137,8 @@ impl Stack {
 
     /// What a memo or a later pull request of the session needs of it.
     pub(crate) fn link(&self) -> Self {
-        let Self { key, sessions, first_foundation, parents, target, .. } = self.clone();
-        Self { key, sessions, first_foundation, parents, target, ..Self::default() }
+        let Self { key, sessions, first_foundation, parents, target, restacked, .. } = self.clone();
+        Self { key, sessions, first_foundation, parents, target, restacked, ..Self::default() }
     }
 
     pub(crate) const fn place(&self) -> &Place {
@@ -141,8 +149,15 @@ impl Stack {
         &self.target
     }
 
-    pub(crate) fn forks(&self) -> &[String] {
-        &self.forks
+    /// The commits of its base that its branch has been on top of.
+    pub(crate) fn former_bases(&self) -> Vec<String> {
+        self.forks.iter().chain(self.restacked.iter().map(|copy| &copy.fork)).cloned().collect()
+    }
+
+    /// The commit below the change that was pushed last, as `pushed`.
+    fn fork_of(&self, pushed: &str) -> Option<&String> {
+        let copy = self.restacked.iter().find(|copy| copy.commit == pushed);
+        copy.map(|copy| &copy.fork).or_else(|| self.forks.last())
     }
 
     pub(crate) fn foundation_ref(&self) -> String {
@@ -167,7 +182,7 @@ impl Stack {
     }
 
     pub(crate) fn has_head_of(&self, parent: &Parent) -> bool {
-        self.forks.last() == Some(&parent.head)
+        self.restacked.is_empty() && self.forks.last() == Some(&parent.head)
     }
 
     /// The commit or branch onto which the pushed change has yet to move, if that is worth it.
@@ -189,6 +204,7 @@ impl Stack {
             onto: self.base().cloned(),
             is_unmerged: self.place != Place::Target,
             needs_guard: self.needs_guard(),
+            restacked: self.restacked.clone(),
         }
     }
 
@@ -209,6 +225,7 @@ impl Stack {
             self.key = crate::marker::digest(&format!("{} {}", self.key, closed.id));
             self.first_foundation = closed.fork;
             self.includes_parent = true;
+            self.retarget_at_once();
             self.sessions.retain(|name| *name != closed.session);
         }
         // The next survey finds the place.
@@ -259,7 +276,7 @@ impl Contribution {
         self.notes.stack.as_ref().and_then(Stack::base).unwrap_or(&self.status.base)
     }
 
-    /// Whether the pull request keeps its old base until the moved change is ready to be pushed. Against the new one, its diff would
+    /// Whether the pull request keeps its old base until a moved change is ready to be pushed. Against the new one, its diff would
     /// have the work of the former parent all that time.
     fn moves_before_retarget(&self) -> bool {
         let Some(stack) = &self.notes.stack else { return false };
@@ -359,6 +376,10 @@ impl Contribution {
         if is_busy || self.status.pushed.is_empty() || session.is_planning || self.is_held_by_stack(session) {
             return;
         }
+        // The session would make a second copy of its change.
+        if self.due_restack(session).is_some() {
+            return;
+        }
         let moves = stack.ordered.as_ref().filter(|(to, _)| *to == onto).map_or(0, |(_, moves)| *moves);
         // What was wrong on the old base may be right on the new one.
         self.notes.obstacle.take_if(|obstacle| {
@@ -399,6 +420,8 @@ impl Contribution {
             self.status.base.clone_from(onto);
         }
         stack.pushed_onto = Some(onto.clone());
+        stack.is_restack_left = false;
+        let copy = std::mem::take(&mut stack.restacked).into_iter().find(|copy| copy.commit == commit);
         let has_arrived = began.notes.stack.as_ref().is_some_and(|then| {
             let was_ordered = then.ordered.as_ref().is_some_and(|(to, _)| *to == then.target);
             then.place == Place::Target && (was_ordered || began.status.pushed.is_empty())
@@ -408,6 +431,7 @@ impl Contribution {
             return;
         }
         let pushed = stack.pushing.take().filter(|(pushed, _)| pushed == commit).map(|(_, fork)| fork);
+        let pushed = pushed.or_else(|| Some(copy?.fork));
         if let Some(fork) = pushed.or_else(|| session.files.as_ref()?.base.clone()) {
             stack.forks.retain(|other| *other != fork);
             stack.forks.push(fork);

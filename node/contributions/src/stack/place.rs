@@ -175,7 +175,7 @@ fn closed(parent: &Contribution, setting: &Setting) -> ClosedParent {
         reference: name_of(parent, setting),
         session: parent.notes.report.session.clone(),
         parents: own.map(|stack| stack.parents.clone()).unwrap_or_default(),
-        fork: own.and_then(|stack| stack.forks.last().cloned()),
+        fork: own.and_then(|stack| stack.fork_of(&parent.status.pushed).cloned()),
     }
 }
 

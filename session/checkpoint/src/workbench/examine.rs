@@ -361,7 +361,7 @@ pub(super) fn judge_replacement(
     })
 }
 
-fn patch_id(store: &Store, fork: &str, head: &str) -> Result<String> {
+pub(super) fn patch_id(store: &Store, fork: &str, head: &str) -> Result<String> {
     let patch = store.git("diff-tree -p -U0 --full-index").args([fork, head, "--"]).run()?;
     let output = lossy_string(&store.git("patch-id --stable").run_with_input(&patch)?);
     Ok(output.split(' ').next().unwrap_or_default().into())

@@ -11,6 +11,7 @@ mod lfs;
 mod merges;
 mod overlaps;
 mod rebased;
+mod restack;
 mod signing;
 mod workflows;
 
@@ -25,6 +26,7 @@ pub use lfs::has_git_lfs;
 pub use merges::{Merge, TargetCommit, TargetSurvey};
 pub(crate) use overlaps::commit_tree;
 pub use overlaps::{Conflicts, Contender, Pairing};
+pub use restack::Restack;
 pub use signing::Signer;
 pub use workflows::WorkflowRefusal;
 

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use super::restack::apply;
 use super::signing::read_commit;
-use super::{commit_tree, trial_merge};
+use super::trial_merge;
 use crate::commit::Commit;
 use crate::error::Result;
 use crate::store::Store;
@@ -50,9 +51,7 @@ pub(super) fn find_copies(
 
 fn has_same_change(store: &Store, (original, parent): (&str, &str), copy: &Commit) -> Result<bool> {
     let Some(onto) = copy.parents().pop() else { return Ok(false) };
-    // Git before 2.40 cannot be told the base of a merge.
-    let onto = commit_tree(store, &format!("{onto}^{{tree}}"), &[parent])?;
-    merges_to(store, &onto, original, &copy.tree())
+    Ok(apply(store, parent, original, &onto)? == Some(copy.tree()))
 }
 
 fn merges_to(store: &Store, one: &str, other: &str, tree: &str) -> Result<bool> {

@@ -16,6 +16,7 @@ mod plain;
 mod publish;
 mod pull;
 mod random_merges;
+mod restack;
 mod secrets;
 mod spares;
 mod speed;

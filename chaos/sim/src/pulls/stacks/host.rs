@@ -1,6 +1,6 @@
 //! What the leader's calls do in the scenario of stacks.
 
-use stratavore_checkpoint::{Examination, Push, Target};
+use stratavore_checkpoint::{Examination, Push, Restack, Target};
 use stratavore_contributions::loops::{Failure, Result};
 use stratavore_contributions::{Activity, Contribution, Files, Lineage, Orders, Run, Setting};
 use stratavore_model::RunnerId;
@@ -116,6 +116,13 @@ impl World {
         state.stacks.as_ref().expect("stacks").examine(position(row), target, &state.branches)
     }
 
+    pub(in crate::pulls) fn restack(&self, target: &Target, fork: &str) -> Restack {
+        let state = &mut *self.state();
+        let found = state.stacks.as_mut().expect("stacks").restack(target, fork, &state.branches);
+        *state.tally.entry("restack").or_default() += u64::from(matches!(found, Restack::Ready(_)));
+        found
+    }
+
     pub(in crate::pulls) fn push_in_stack(&self, row: &Contribution, push: Push) -> Result<()> {
         {
             let state = &mut *self.state();
@@ -126,7 +133,10 @@ impl World {
             if repository.files(&push.commit).contains_key(SECRET) {
                 state.complaints.push(format!("{} has pushed what was held back", row.status.branch));
             }
-            repository.tasks[position(row)].seen = Some(push.commit.clone());
+            // A session has not seen the leader's copy of its change.
+            if push.source == push.commit {
+                repository.tasks[position(row)].seen = Some(push.commit.clone());
+            }
             *state.tally.entry("push in a stack").or_default() += 1;
         }
         self.set_branch(&row.status.branch, vec![push.commit]);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stratavore_checkpoint::{Examination, Ownership, Push, Target};
+use stratavore_checkpoint::{Examination, Ownership, Push, Restack, Target};
 use stratavore_journal::publishing::CommitRules;
 
 use super::Mutant;
@@ -121,13 +121,23 @@ impl Repository {
     ) -> bool {
         let mut head = self.tasks[at].head.clone();
         let mut seen = self.tasks[at].seen.clone();
+        let mut foundations = self.tasks[at].foundations.clone();
+        let recorded = rules.stack.as_ref().and_then(|stack| foundations.get(&stack.foundation_ref)).cloned();
         let mut has_conflict = false;
         if let (Some(remote), Some(last)) = (branch.and_then(|name| tip(branches, name)), seen.clone()) {
             if !self.contains(&head, &last) && !rules.may_rewrite {
                 head = self.commit(&[&last, &head], self.files(&head), false);
             }
             if self.contains(&head, &last) && !self.contains(&head, &remote) {
-                let (files, conflicts) = self.merge_files(&last, &head, &remote);
+                let is_merged_since = |id: &String| self.contains(&head, id) && !self.contains(&last, id);
+                let published = match recorded.clone().filter(is_merged_since) {
+                    Some(below) if !self.contains(&remote, &last) => {
+                        let files = self.merge_files(&self.merge_base(&last, &below), &last, &below).0;
+                        self.commit(&[&last, &below], files, false)
+                    }
+                    _ => last.clone(),
+                };
+                let (files, conflicts) = self.merge_files(&published, &head, &remote);
                 has_conflict |= conflicts;
                 let parents =
                     if self.contains(&remote, &last) { vec![&*head, &*remote] } else { vec![&*remote] };
@@ -135,10 +145,14 @@ impl Repository {
                 seen = Some(remote);
             }
         }
-        let mut foundations = self.tasks[at].foundations.clone();
         if let Some(stack) = &rules.stack
             && let Some(onto) = stack.onto.as_ref().and_then(|name| tip(branches, name))
         {
+            if let Some(copy) = stack.restacked.iter().find(|copy| self.contains(&head, &copy.commit))
+                && recorded.is_none_or(|id| !self.contains(&head, &id))
+            {
+                foundations.insert(stack.foundation_ref.clone(), copy.fork.clone());
+            }
             let first = stack.first_foundation.clone().filter(|commit| self.contains(&head, commit));
             let handed = self.tasks[at]
                 .handed
@@ -166,6 +180,29 @@ impl Repository {
             (task.head, task.seen, task.foundations) = (head, seen, foundations);
         }
         has_conflict
+    }
+
+    /// A person's commit is not copied here, so that the judge can find it by its id.
+    pub(super) fn restack(&mut self, target: &Target, fork: &str, branches: &Branches) -> Restack {
+        let head = &target.pushed;
+        let Some(base) = tip(branches, &target.base) else { return Restack::LeftToSession };
+        if tip(branches, &target.branch).as_ref() != Some(head) || !self.contains(head, fork) {
+            return Restack::LeftToSession;
+        }
+        if self.contains(&base, fork) {
+            return Restack::Needless;
+        }
+        let (files, has_conflict) = self.merge_files(fork, head, &base);
+        let own = &self.history(head) - &self.history(fork);
+        if has_conflict
+            || own.iter().any(|id| self.commits[id].is_persons)
+            || self.mutant == Some(Mutant::NoReplay)
+        {
+            return Restack::LeftToSession;
+        }
+        let commit = self.commit(&[&base], files, false);
+        let (over, commits) = (Some(head.clone()), vec![commit.clone()]);
+        Restack::Ready(Push { commit, over, commits, fork: base, is_rewrite: true, ..Push::default() })
     }
 
     pub(super) fn examine(&self, at: usize, target: &Target, branches: &Branches) -> Examination {

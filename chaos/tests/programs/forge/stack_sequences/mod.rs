@@ -85,7 +85,8 @@ impl<'a> Sequence<'a> {
         for (name, value) in farm.login().into_iter().filter(|(name, _)| name != "OPENAI_API_KEY") {
             farm.cli_with_input(&["secrets", "set", &name, "--project", &project], &value).ok();
         }
-        let connect = ["forge", "connect", &project, "--poll", "1s", "--ci-wait", "1ms"];
+        // At shorter intervals each change is read three times, which keeps Gitea busy.
+        let connect = ["forge", "connect", &project, "--poll", "3s", "--ci-wait", "1ms"];
         farm.cli_with_input(&connect, &farm.forge.token()).ok();
         // Evidence doubles the cost of a sequence.
         farm.line(&format!("projects set {project} --isolation sandbox --evidence={}", seed % 10 == 9));
