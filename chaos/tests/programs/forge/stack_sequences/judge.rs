@@ -81,7 +81,9 @@ impl Sequence<'_> {
         {
             let path = format!("/git/commits/{}?stat=false&files=false", newest.id);
             let found = self.repo.api("writer", "GET", &path, Value::Null);
-            assert_eq!(found["commit"]["verification"]["verified"], true, "{context}: {found}");
+            // A person who squashes or rebases a child into it makes commits with the bot as their author.
+            let is_persons = found["commit"]["committer"]["name"] == "writer";
+            assert!(is_persons || found["commit"]["verification"]["verified"] == true, "{context}: {found}");
         }
     }
 

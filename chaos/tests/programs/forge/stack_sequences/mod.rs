@@ -13,7 +13,7 @@ use stratavore_chaos::forge::ForgeFarm;
 use stratavore_chaos::survival::either;
 use stratavore_test_forge::{Kind, Repo};
 
-use self::model::{Edit, Files, Task, edited, first_files, script};
+use self::model::{Edit, Files, Task, edited, first_files, line_of, script};
 use super::sequences::{Dice, seeds};
 
 /// Before the remaining pull requests are merged.
@@ -197,7 +197,8 @@ impl<'a> Sequence<'a> {
     fn commit(&mut self, at: usize, file: &str, line: &str) {
         let message = format!("By hand: {line} in {file}");
         let task = &mut self.tasks[at];
-        self.repo.commit("writer", &task.branch, &message, &[(&format!("src/{file}"), &format!("{line}\n"))]);
+        let content = line_of(file, line) + "\n";
+        self.repo.commit("writer", &task.branch, &message, &[(&format!("src/{file}"), &content)]);
         task.edits.push(Edit::write(file, line));
         task.persons_commits.push(message);
     }
@@ -285,7 +286,12 @@ impl<'a> Sequence<'a> {
 
     fn move_target(&mut self) {
         let mark = self.mark();
-        self.repo.commit("writer", "main", "Move on", &[(&format!("src/{mark}"), "other\n")]);
+        self.repo.commit(
+            "writer",
+            "main",
+            "Move on",
+            &[(&format!("src/{mark}"), &(line_of(&mark, "other") + "\n"))],
+        );
         self.target = edited(std::mem::take(&mut self.target), &[Edit::write(&mark, "other")]);
     }
 

@@ -19,6 +19,11 @@ pub(super) fn first_files(tasks: usize) -> Files {
     .into()
 }
 
+/// No two files are alike, or git would take the removal of one and the addition of another for a rename.
+pub(super) fn line_of(path: &str, word: &str) -> String {
+    format!("{word} in {path}")
+}
+
 #[derive(Debug, Clone)]
 pub(super) enum Edit {
     Write {
@@ -39,8 +44,8 @@ pub(super) enum Edit {
 }
 
 impl Edit {
-    pub(super) fn write(path: &str, line: &str) -> Self {
-        Self::Write { path: format!("src/{path}"), line: line.into() }
+    pub(super) fn write(path: &str, word: &str) -> Self {
+        Self::Write { path: format!("src/{path}"), line: line_of(path, word) }
     }
 
     pub(super) fn remove(path: &str) -> Self {
