@@ -18,16 +18,21 @@ function effortOf({ overlaps, proof, pull }: Item): number {
   return overlaps.length > 0 ? 1 : 0;
 }
 
-/** The easiest first, and among equals the oldest. Each task is followed by those that are stacked on it. */
+/** The easiest first, and among equals the oldest. */
 export function inMergeOrder(items: Item[]): Item[] {
-  const ids = new Set(items.map(({ id }) => id));
   const sorted = items.toSorted((a, b) => effortOf(a) - effortOf(b) || a.active_at_unix_ms - b.active_at_unix_ms);
-  const above = new Map<string, Item[]>();
+  return inStackOrder(sorted, (row) => row.stacked_on);
+}
+
+/** Each is followed by those that are stacked on it. Otherwise the order stays. */
+export function inStackOrder<T extends { id: string }>(sorted: T[], below: (row: T) => string | undefined): T[] {
+  const ids = new Set(sorted.map(({ id }) => id));
+  const above = new Map<string, T[]>();
   for (const row of sorted) {
-    const parent = ids.has(row.stacked_on ?? "") ? row.stacked_on! : "";
+    const parent = ids.has(below(row)!) ? below(row)! : "";
     (above.get(parent) ?? above.set(parent, []).get(parent)!).push(row);
   }
-  const stackOn = (id: string): Item[] => above.get(id)?.flatMap((row) => [row, ...stackOn(row.id)]) ?? [];
+  const stackOn = (id: string): T[] => above.get(id)?.flatMap((row) => [row, ...stackOn(row.id)]) ?? [];
   // Rows of different ages could form a circle, and must still be listed.
   return [...new Set([...stackOn(""), ...sorted])];
 }

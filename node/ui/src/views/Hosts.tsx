@@ -131,7 +131,11 @@ function HostCard({ host, info, runners }: { host: Host; info?: ReadInfo; runner
             See all {number(runners.length)}
           </a>
         )}
-        {runners.length === 0 && <span class="quiet">Nothing runs here.</span>}
+        {runners.length === 0 && (
+          <span class="quiet">
+            {host.slots_used > 0 ? "Checks, previews or other projects use these slots." : "Nothing runs here."}
+          </span>
+        )}
       </div>
       <HostActions host={host} info={info} />
     </section>

@@ -5,6 +5,7 @@ import { Paged } from "../../parts/Paged";
 import { Age, Choice, Loaded, NeedsDeveloper, Problem, Prose, Section } from "../../parts/small";
 import { rows } from "../../state/live";
 import { isDeveloper, isOperator } from "../../state/me";
+import { inStackOrder } from "../../state/merging";
 import { useQuery } from "../../state/query";
 import { parameter } from "../../state/route";
 import { ciState, Link, Mark, pullState } from "../session/Work";
@@ -18,7 +19,8 @@ async function readAll(request: Sparse<ListPullsRequest>, options: Options): Pro
     pulls.push(...page.pulls);
     page_token = page.next_page_token;
   } while (page_token);
-  return { pulls: pulls.sort((a, b) => b.updated_at_unix_ms - a.updated_at_unix_ms), next_page_token: "" };
+  pulls.sort((a, b) => b.updated_at_unix_ms - a.updated_at_unix_ms);
+  return { pulls: inStackOrder(pulls, (pull) => pull.builds_on), next_page_token: "" };
 }
 
 export function Pulls({ project, hasRepository }: { project: string; hasRepository: boolean }) {
@@ -55,7 +57,7 @@ export function Pulls({ project, hasRepository }: { project: string; hasReposito
   // Names are used again, also in other projects.
   const sessions = new Map([...rows.value.values()].flatMap(({ pull, id }) => (pull ? [[pull.id, id]] : [])));
   return (
-    <Section title="Pull requests" total={query.data?.pulls.length} action={which}>
+    <Section title="Pull requests" total={query.data?.pulls.filter(({ number }) => number).length} action={which}>
       {!query.failure && <Problem failure={forges.failure} />}
       {forge?.problem && (
         <p class="note failed">
