@@ -146,12 +146,7 @@ fn a_hunk_that_begins_inside_a_string_or_comment_has_its_colours() {
 fn nothing_is_answered_by_accident() {
     let farm = LocalFarm::start();
     farm.project("web");
-    drive(
-        &farm,
-        &farm.endpoints(),
-        "accidents",
-        &["sh", concat!(env!("CARGO_MANIFEST_DIR"), "/asking-agent.sh")],
-    );
+    drive(&farm, &farm.endpoints(), "accidents", &stratavore_chaos::inbox::ASKING_SCRIPT);
 }
 
 #[test]
