@@ -51,10 +51,19 @@ fn random_bytes<const N: usize>(random: &mut Random) -> [u8; N] {
     std::array::from_fn(|_| random.next().to_le_bytes()[0])
 }
 
-/// Writes the journals, and returns the rows.
+async fn read_journal(store: &Store, session: &SessionRecord) -> anyhow::Result<(Key, String)> {
+    let streams = store.list(&session.id.to_string()).await?;
+    let key =
+        &streams.iter().rfind(|stream| stream.key.file == JOURNAL).context("a session has no journal")?.key;
+    let mut journal = Vec::new();
+    while let piece @ [_, ..] = &store.read(key, journal.len() as u64, 1 << 20).await?[..] {
+        journal.extend(piece);
+    }
+    Ok((key.clone(), String::from_utf8(journal)?))
+}
+
+/// Copies the cluster's sessions in turn. Writes the journals, and returns the rows.
 async fn add_sessions(state: &State, arguments: &Arguments) -> anyhow::Result<Vec<Row>> {
-    let original = state.sessions().next().context("the cluster has no session to copy")?;
-    let runner = original.runner.and_then(|id| state.runner(id)).context("the session has no runner")?;
     let config = Config {
         dir: arguments.data_dir.join("store"),
         bytes_max: u64::MAX,
@@ -62,17 +71,16 @@ async fn add_sessions(state: &State, arguments: &Arguments) -> anyhow::Result<Ve
         searchable_text: |_| None,
     };
     let store = Store::open(config, Arc::new(Alone))?;
-    let streams = store.list(&original.id.to_string()).await?;
-    let key =
-        &streams.iter().rfind(|stream| stream.key.file == JOURNAL).context("the session has no journal")?.key;
-    let mut journal = Vec::new();
-    while let piece @ [_, ..] = &store.read(key, journal.len() as u64, 1 << 20).await?[..] {
-        journal.extend(piece);
+    let mut originals = Vec::new();
+    for session in state.sessions().filter(|session| !session.spec.is_helper()) {
+        let runner = session.runner.and_then(|id| state.runner(id)).context("a session has no runner")?;
+        originals.push((session, runner, read_journal(&store, session).await?));
     }
-    let journal = String::from_utf8(journal)?;
+    anyhow::ensure!(!originals.is_empty(), "the cluster has no session to copy");
     let mut random = Random::new(0, "sessions");
     let mut rows = Vec::new();
-    for number in 1..=arguments.sessions {
+    for (number, (original, runner, (key, journal))) in (1..=arguments.sessions).zip(originals.iter().cycle())
+    {
         let id = Uuid::from_bytes(random_bytes(&mut random));
         let name = format!("past-{number}");
         let copy = journal.replacen(&format!("\"{}\"", original.name), &format!("\"{name}\""), 1);
@@ -89,7 +97,7 @@ async fn add_sessions(state: &State, arguments: &Arguments) -> anyhow::Result<Ve
             runner: Some(runner_id),
             created_at: active_at,
             active_at,
-            ..original.clone()
+            ..(*original).clone()
         };
         Arc::make_mut(&mut session.spec).session.iter_mut().for_each(|spec| spec.id = id);
         if age_ms < WEEK_MS {
@@ -99,7 +107,7 @@ async fn add_sessions(state: &State, arguments: &Arguments) -> anyhow::Result<Ve
                 spec: session.spec.clone(),
                 ended_at: Some(active_at),
                 request_id: None,
-                ..runner.clone()
+                ..(*runner).clone()
             }));
         }
         rows.push(session.into());

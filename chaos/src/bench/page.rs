@@ -1,12 +1,12 @@
 //! Benchmarks the web page in Chromium, served by `stratavore ui`. The script `node/ui/test/bench.mjs` takes the
 //! measurements.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::Plan;
 use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
-use crate::bench::{Figure, launch, output};
+use crate::bench::{Figure, launch, output, year};
 
 /// Measures page load, key echo, the display of an agent's question, and a list of 10,000 runners.
 #[must_use]
@@ -40,33 +40,37 @@ pub fn in_a_browser() -> Vec<Figure> {
 }
 
 const TASKS: usize = 2000;
-/// Half of the tasks are run, so many at a time.
+/// The queued tasks are launched so many at a time.
 const BATCH: usize = 25;
+/// The finished tasks are spread over these, so that they still have their runners.
+const DAYS: u32 = 6;
 /// Tasks that leave a change to review, only answer, and fail.
 const ENDINGS: [&str; 4] =
     ["run: mktemp fix-XXXXXX", "run: mktemp test-XXXXXX", "say: It is not flaky.", "status: 400"];
 
-fn launch_batch(farm: &SessionFarm, module: usize, steps: &str, flags: &[&str]) {
+fn launch_tasks(farm: &SessionFarm, count: usize, module: usize, steps: &str, flags: &[&str]) {
     let prompt = format!("run: : Find out why the test of module {module} is flaky ;; {steps}");
-    let line = format!("launch bench --detach --count {BATCH} --workspace scratch --isolation process");
+    let line = format!("launch bench --detach --count {count} --workspace scratch --isolation process");
     let task = ["--task", &prompt, "--", "claude", "--allowedTools=Bash"];
     farm.cli(&[&Vec::from_iter(line.split(' '))[..], flags, &task].concat()).ok();
 }
 
-/// Measures how soon a list of 2,000 tasks is there, and answers a key in its search. Half have ended, and half are queued.
+/// Measures how soon a list of 2,000 tasks is there, and answers a key in its search. Half are copies of four that have ended, and half
+/// are queued.
 #[must_use]
 pub fn many_tasks() -> Vec<Figure> {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let mut farm = SessionFarm::start(Plan::default(), 1);
     farm.cli(&["new", "bench", "--path", "/", "--max-runners", launch::MAX_RUNNERS]).ok();
-    let batches = TASKS / BATCH;
-    for module in 0..batches / 2 {
-        launch_batch(&farm, module, ENDINGS[module % ENDINGS.len()], &[]);
-        eventually_true("the tasks to end", TIMEOUT, || {
-            farm.cli(&["runners", "-o", "json"]).ok().json()["items"] == json!([])
-        });
+    for (module, steps) in ENDINGS.iter().enumerate() {
+        launch_tasks(&farm, 1, module, steps, &[]);
     }
-    for module in batches / 2..batches {
-        launch_batch(&farm, module, ENDINGS[0], &["--label", "nowhere=yes"]);
+    eventually_true("the tasks to be stored", TIMEOUT, || {
+        let sessions = farm.cli(&["sessions", "-o", "json"]).ok().items("SessionList");
+        sessions.iter().all(|session| session["closed"] == true)
+    });
+    year::age(&mut farm, (TASKS / 2 - ENDINGS.len()) as u32, 0, DAYS);
+    for module in 0..TASKS / 2 / BATCH {
+        launch_tasks(&farm, BATCH, module, ENDINGS[0], &["--label", "nowhere=yes"]);
     }
     let printed = stratavore_chaos::page::drive(&farm, &farm.endpoints(), "list", &[&TASKS.to_string()]);
     let figures: Value =

@@ -21,7 +21,7 @@ const IDLE: Duration = Duration::from_secs(60);
 /// For the first start, which indexes every journal.
 const INDEXING_TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// Gives the farm's only node copies of its only session and host, spread over the last `days`.
+/// Gives the farm's only node copies of its sessions and of its only host, spread over the last `days`.
 pub(super) fn age(farm: &mut SessionFarm, sessions: u32, hosts: u32, days: u32) {
     farm.stop_node_at(0);
     let mut age = Command::new(Binaries::locate().sim());
