@@ -12,7 +12,7 @@ const STACK: &str = "git branch -M main; on '-b parent'; echo draft >work; touch
     on '-b stratavore/child'; echo own >own; own one; rm scratch; own two";
 
 /// Runs `before` on the child's branch and publishes that. Then `after` happens. Returns the branch's files and subjects if it is replayed.
-fn restack(before: &str, after: &str, base: &str) -> Result<(String, String), Restack> {
+fn restack(before: &str, after: &str, base: &str) -> Result<(String, String), Box<Restack>> {
     let world = World::new(&format!("{SMALL}; {PRELUDE}; {STACK}; {before}"));
     let fork = world.sh("a", "git merge-base parent stratavore/child");
     let pushed = world.sh("a", "git rev-parse stratavore/child");
@@ -34,7 +34,7 @@ fn restack(before: &str, after: &str, base: &str) -> Result<(String, String), Re
     let bench = Workbench::create(&world.at("bench")).unwrap();
     let push = match bench.restack(&target, &fork, COMMITTER).unwrap() {
         Restack::Ready(push) => push,
-        other => return Err(other),
+        other => return Err(Box::new(other)),
     };
     bench.push(&target, &push.commit, push.over.as_deref()).unwrap();
     assert_eq!(world.sh("remote", &format!("git merge-base {base} stratavore/child")), push.fork);
@@ -75,6 +75,6 @@ fn g12_anything_but_a_clean_replay_is_left_to_the_session() {
         (merge_main, "on main; git rm -q other; save gone; squash", Restack::LeftToSession),
         (adapt, "squash", Restack::LeftToSession),
     ] {
-        assert_eq!(restack(before, after, "main"), Err(expected), "{before}; {after}");
+        assert_eq!(restack(before, after, "main"), Err(Box::new(expected)), "{before}; {after}");
     }
 }
