@@ -163,7 +163,6 @@ impl Contribution {
     }
 
     pub(crate) fn published(&mut self, session: &Session, turn: &Turn, commit: &str, now_ms: u64) {
-        self.note_adoption(commit);
         let is_new = self.status.pushed != commit;
         if is_new {
             self.status.pushed = commit.into();

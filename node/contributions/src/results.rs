@@ -142,6 +142,9 @@ impl Contribution {
 
     /// Forgets what the attempt has settled, and notes how far the steps before a push have got.
     fn note_progress(&mut self, outcome: &Outcome, attempts: u32) {
+        if let Outcome::Published(commit) = outcome {
+            self.note_adoption(commit);
+        }
         let notes = &mut self.notes;
         notes.obstacle = None;
         notes.problem.clear();
