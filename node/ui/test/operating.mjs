@@ -16,6 +16,7 @@ import {
   serve,
   start,
   texts,
+  until,
   visit,
 } from "./browser.mjs";
 import { card, field, task } from "./operator.mjs";
@@ -130,7 +131,8 @@ async function people(page, ofViewer) {
   await press(page, "Remove guest");
   await confirm(page, "Remove");
   await sees(ofViewer, "This browser is not signed in");
-  await ofViewer.reload();
+  // For half a second, the node still serves the page's files on the open connection.
+  await until("the page itself to be refused", async () => (await ofViewer.reload()).status() === 401);
   await sees(ofViewer, "Stratavore cannot be shown");
 }
 
