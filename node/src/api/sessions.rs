@@ -74,6 +74,7 @@ pub(super) fn is_selected(request: &ListSessionsRequest, session: &Session) -> b
         && (request.states.is_empty() || request.states.contains(&session.state))
         && (request.stages.is_empty() || request.stages.contains(&session.stage))
         && is_in_period(request, session.active_at_unix_ms)
+        && (!request.overlapping || !session.overlaps.is_empty())
 }
 
 fn matching_rows(
@@ -84,6 +85,7 @@ fn matching_rows(
 ) -> Vec<Uuid> {
     let matches = |row: &&SessionRecord| {
         (request.project.is_empty() || request.project == row.project.as_str())
+            && (!request.overlapping || !row.overlaps.is_empty())
             && (request.states.is_empty()
                 || request.states.iter().any(|wanted| wanted == row.shown_state(state).as_str()))
             && is_in_period(request, crate::convert::id::millis_to_proto(row.active_at))

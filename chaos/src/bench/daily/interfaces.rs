@@ -176,7 +176,10 @@ impl<'a> Clients<'a> {
     }
 
     /// Checks that the action has succeeded, and lets what follows it end before the next one is timed.
-    pub(super) fn settle(&self, interface: Interface, action: Action, task: &str) {
+    pub(super) fn settle(&mut self, interface: Interface, action: Action, task: &str) {
+        if interface == Interface::Web && action == Action::List {
+            self.load_whole_list();
+        }
         if interface == Interface::Git || action.is_read() {
             return;
         }
@@ -291,7 +294,12 @@ impl<'a> Clients<'a> {
             }
             Action::List => {
                 self.cursor = "".into();
-                while self.read_overview()["more"] == true {}
+                loop {
+                    let overview = self.read_overview();
+                    if overview["more"] != true || overview["only_done_remain"] == true {
+                        break;
+                    }
+                }
             }
             Action::Inbox => _ = call("ListQuestions", json!({})),
             Action::Show => {
@@ -305,6 +313,12 @@ impl<'a> Clients<'a> {
             }
             Action::Pull | Action::Push => unreachable!("only the command line has a repository"),
         }
+    }
+
+    /// With the older finished tasks, which the page loads after it has shown the list.
+    pub(super) fn load_whole_list(&mut self) {
+        self.cursor = "".into();
+        while self.read_overview()["more"] == true {}
     }
 
     fn read_overview(&mut self) -> Value {

@@ -19,6 +19,8 @@ use crate::bench::{Effort, Figure, runner_count, year};
 
 /// The size of the large repository, if not the usual one.
 const FILES_VARIABLE: &str = "STRATAVORE_BENCH_FILES";
+/// A repository in place of the small generated one.
+const SMALL_TREE_VARIABLE: &str = "STRATAVORE_BENCH_SMALL_TREE";
 const FEW_FILES: u64 = 200;
 const MANY_FILES: u64 = 50_000;
 const FEW_TASKS: u32 = 20;
@@ -96,7 +98,11 @@ fn measure(size: &str, repository: &Repository, tasks: u32, effort: Effort) -> V
     // The node builds its table of rows for the first page that opens.
     let first_list = milliseconds(|| clients.perform(Interface::Web, Action::List, ""));
     let prefix = format!("daily_{size}_{tasks}_tasks");
-    let mut figures = vec![Figure::new(format!("{prefix}_first_list_web"), first_list, "ms", "")];
+    let whole_list = milliseconds(|| clients.load_whole_list());
+    let mut figures = vec![
+        Figure::new(format!("{prefix}_first_list_web"), first_list, "ms", ""),
+        Figure::new(format!("{prefix}_whole_list_web"), whole_list, "ms", ""),
+    ];
     for interface in Interface::ALL {
         let times = Vec::from_iter((0..effort.seconds(1)).flat_map(|round| {
             work_on_task(&mut clients, interface, &format!("{}-{round}", interface.name()))
@@ -120,7 +126,9 @@ pub fn run(effort: Effort) -> Vec<Figure> {
     let files =
         std::env::var(FILES_VARIABLE).map_or(MANY_FILES, |text| text.parse().expect("a number of files"));
     let large = std::env::var(TREE_VARIABLE).map_or(Repository::Generated { files }, Repository::Named);
-    let mut repositories = vec![("small", Repository::Generated { files: FEW_FILES }), ("large", large)];
+    let small = std::env::var(SMALL_TREE_VARIABLE)
+        .map_or(Repository::Generated { files: FEW_FILES }, Repository::Named);
+    let mut repositories = vec![("small", small), ("large", large)];
     repositories.dedup_by(|(_, one), (_, other)| one == other);
     let mut counts = vec![FEW_TASKS, runner_count(MANY_TASKS)];
     counts.dedup();

@@ -273,18 +273,22 @@ impl Server<'_> {
     /// editor asks about.
     async fn list(&self, cwd: Option<&str>, cursor: Option<&str>) -> Result<Value> {
         let cwd = cwd.map_or_else(|| std::env::current_dir().unwrap_or_default(), PathBuf::from);
+        let skipped = cursor.and_then(|cursor| cursor.parse().ok()).unwrap_or(0);
+        let has_coding_agent = |session: &&Session| session::coding_agent_kind(session) != Kind::Command;
         let request = ListSessionsRequest { project: self.args.project.clone(), ..Default::default() };
-        let (all, _) = session::list(self.app, request).await?;
+        let newest = ListSessionsRequest { newest: session::NEWEST_MAX, ..request.clone() };
+        let (mut all, _) = session::list(self.app, newest).await?;
+        let fills_page = all.iter().filter(has_coding_agent).skip(skipped).count() > LISTED_MAX;
+        if !fills_page && all.len() >= session::NEWEST_MAX as usize {
+            (all, _) = session::list(self.app, request).await?;
+        }
         let info = |session: &Session| {
             let title =
                 format!("{}: {}", session.name, filter::one_line(&session::latest_report(session).title));
             let updated_at = crate::view::time::format_rfc3339(session.active_at_unix_ms);
             SessionInfo::new(session.id.clone(), cwd.clone()).title(title).updated_at(updated_at)
         };
-        // Leave out sessions that run a plain command instead of a coding agent.
-        let skipped = cursor.and_then(|cursor| cursor.parse().ok()).unwrap_or(0);
-        let mut rest =
-            all.iter().filter(|session| session::coding_agent_kind(session) != Kind::Command).skip(skipped);
+        let mut rest = all.iter().filter(has_coding_agent).skip(skipped);
         let page = ListSessionsResponse::new(rest.by_ref().take(LISTED_MAX).map(info).collect());
         Ok(json!(page.next_cursor(rest.next().map(|_| (skipped + LISTED_MAX).to_string()))))
     }

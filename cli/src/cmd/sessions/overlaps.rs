@@ -39,7 +39,8 @@ pub(super) async fn run(app: &App, args: OverlapsArgs, project_flag: Option<Stri
         return Err(Failure::new(Exit::NotFound, format!("there is no project {project:?}"))
             .advise("stratavore projects"));
     }
-    let (mut sessions, _) = session::list(app, ListSessionsRequest { project, ..Default::default() }).await?;
+    let request = ListSessionsRequest { project, overlapping: true, ..Default::default() };
+    let (mut sessions, _) = session::list(app, request).await?;
     sessions.sort_by(|one, other| (&one.project, &one.name).cmp(&(&other.project, &other.name)));
     let (mut pairs, mut listed) = (Vec::new(), BTreeSet::new());
     for session in &sessions {

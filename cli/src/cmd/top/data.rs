@@ -171,6 +171,8 @@ pub(super) struct Data {
     /// Runners and sessions, each keyed by its id.
     pub(super) runners: HashMap<String, Rc<Entry>>,
     pub(super) sessions: HashMap<String, Rc<Entry>>,
+    /// Older finished sessions are left out.
+    pub(super) are_sessions_cut: bool,
     /// The open questions that coding agents have asked their users, oldest first.
     pub(super) questions: Vec<Rc<Question>>,
     pub(super) hosts: Vec<Rc<Host>>,

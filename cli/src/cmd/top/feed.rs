@@ -47,6 +47,8 @@ const AUDIT_PAGES_MAX: usize = 5;
 const SESSION_STATES: &str =
     "pending starting running working waiting idle throttled parked lost failed storing resting";
 
+const UNFINISHED_STAGES: &str = "needs_you working review pull_request";
+
 /// The result of a loop that runs until a call fails.
 type UntilFailure = std::result::Result<Infallible, Status>;
 
@@ -156,16 +158,12 @@ impl Feed<'_> {
 
     /// Polls the sessions. A user with the role `viewer` is not allowed to list them, and sees only the runners.
     async fn poll_sessions(self) -> UntilFailure {
-        let states = SESSION_STATES.split(' ').map(str::to_owned).collect();
-        let request = ListSessionsRequest { project: self.project.into(), states, ..Default::default() };
         loop {
             let began = Instant::now();
-            match session::list(self.app, request.clone()).await {
-                Ok((sessions, _)) => {
-                    self.send(Message::Sessions(sessions.iter().map(Entry::from_session).collect())).await
-                }
+            match self.fetch_sessions().await {
+                Ok(message) => self.send(message).await,
                 Err(failure) if failure.exit_status() == Exit::Permission => {
-                    self.send(Message::Sessions(Vec::new())).await;
+                    self.send(Message::Sessions { entries: Vec::new(), is_cut: false }).await;
                     return pending().await;
                 }
                 // The status poll already reports problems of the cluster.
@@ -173,6 +171,25 @@ impl Feed<'_> {
             }
             sleep_until_next_poll(began).await;
         }
+    }
+
+    /// The newest sessions, and all older ones that are not finished.
+    async fn fetch_sessions(self) -> Result<Message> {
+        let words = |text: &str| text.split(' ').map(str::to_owned).collect();
+        let all = ListSessionsRequest {
+            project: self.project.into(),
+            states: words(SESSION_STATES),
+            ..Default::default()
+        };
+        let newest = ListSessionsRequest { newest: session::NEWEST_MAX, ..all.clone() };
+        let (mut sessions, _) = session::list(self.app, newest).await?;
+        let is_cut = sessions.len() >= session::NEWEST_MAX as usize;
+        if is_cut {
+            let unfinished = ListSessionsRequest { stages: words(UNFINISHED_STAGES), ..all };
+            // A session that is in both lists is shown once, as the later one has it.
+            sessions.extend(session::list(self.app, unfinished).await?.0);
+        }
+        Ok(Message::Sessions { entries: sessions.iter().map(Entry::from_session).collect(), is_cut })
     }
 
     /// Polls the data that only `tab` needs. These queries can be expensive, so the caller runs this only while that tab is

@@ -29,7 +29,11 @@ pub(super) enum Message {
     RunnerStreamOpened,
     Runners(WatchRunnersResponse),
     /// The rows of the list of sessions.
-    Sessions(Vec<Entry>),
+    Sessions {
+        entries: Vec<Entry>,
+        /// Older finished sessions are left out.
+        is_cut: bool,
+    },
     /// The questions that coding agents have put to people.
     Questions(Vec<Question>),
     Budgets(Vec<Budget>),

@@ -120,9 +120,10 @@ impl State {
                         (Some((self.now_ms, self.node_id)), None);
                 }
             }
-            Message::Sessions(sessions) => {
+            Message::Sessions { entries, is_cut } => {
+                self.data.are_sessions_cut = is_cut;
                 self.data.sessions =
-                    sessions.into_iter().map(|entry| (entry.session.clone(), Rc::new(entry))).collect();
+                    entries.into_iter().map(|entry| (entry.session.clone(), Rc::new(entry))).collect();
             }
             Message::Questions(questions) => self.update_questions(questions),
             Message::Budgets(budgets) => self.data.budgets = budgets.into_iter().map(Rc::new).collect(),

@@ -15,7 +15,7 @@ pub(crate) const BASE_IS_GONE: &str = "the branch that it builds on was deleted"
 pub(crate) const ORPHANED: &str = "The forge closed this when the branch below it was merged and deleted. The work is published again in a new pull request.";
 pub(crate) const OUTDATED_COMMITS: &str = "**Merge this by squashing or with a merge commit.** The branch could not be rewritten, so it still has \
     outdated commits of the pull request below it. Its files are right, but a rebase merge would apply those commits again.";
-const MIXED_DIFF: &str = "**Its diff may show more than its own change for now.** The agent has to move it, for example because of a conflict.";
+const MIXED_DIFF: &str = "**Its diff may show more than its own change for now.** The bot cannot move it until its task has run again, for example to resolve a conflict.";
 pub(crate) const NOT_THE_BOTS: &str =
     "nothing was done, because only issues and the bot's own pull requests can come after others";
 pub(crate) const STACKED_ALREADY: &str =

@@ -31,7 +31,7 @@ impl DueRestack {
 
 impl Contribution {
     /// It is tried once for each head of the parent, whatever that one's checks say.
-    pub(crate) fn due_restack(&self, session: &Session) -> Option<DueRestack> {
+    fn untried_restack(&self) -> Option<DueRestack> {
         // The commits of a closed parent that it includes are below the fork of its earlier pushes.
         let stack = self.notes.stack.as_ref().filter(|it| !it.includes_parent || it.pushed_onto.is_some())?;
         let (base, pushed) = (stack.base()?, &self.status.pushed);
@@ -42,15 +42,23 @@ impl Contribution {
             _ => String::new(),
         };
         let due = DueRestack { fork: fork.clone(), base: base.clone(), parent_head };
-        let may_push = self.is_open()
-            && self.status.number > 0
-            && !self.is_stopped()
-            && self.notes.head.commit == *pushed
+        let is_open = self.is_open() && self.status.number > 0;
+        (is_open && stack.restack_tried != due.key(pushed)).then_some(due)
+    }
+
+    /// A person has stopped the task, or has pushed a commit that its session lacks.
+    fn is_restack_held_by_person(&self) -> bool {
+        self.is_stopped() || self.notes.head.commit != self.status.pushed
+    }
+
+    pub(crate) fn due_restack(&self, session: &Session) -> Option<DueRestack> {
+        let (due, stack) = (self.untried_restack()?, self.notes.stack.as_ref()?);
+        let may_push = !self.is_restack_held_by_person()
             && self.notes.refused_rewrite.is_none()
-            && stack.refused_base.as_ref() != Some(base)
+            && stack.refused_base.as_ref() != Some(&due.base)
             // Its next run would take the parent's files from its own branch.
             && !self.lacks_guard(session);
-        (may_push && stack.restack_tried != due.key(pushed)).then_some(due)
+        may_push.then_some(due)
     }
 
     /// Before the push, since its answer may be lost.
@@ -90,7 +98,8 @@ impl Contribution {
 
     /// Whether its diff may have more than its own change until the session has moved that.
     pub(crate) fn shows_other_changes(&self) -> bool {
-        self.is_open() && self.notes.stack.as_ref().is_some_and(|stack| stack.is_restack_left)
+        let is_left = self.is_open() && self.notes.stack.as_ref().is_some_and(|stack| stack.is_restack_left);
+        is_left || (self.is_restack_held_by_person() && self.untried_restack().is_some())
     }
 
     /// The session has `commit`. If that is the leader's copy, evidence for the original no longer counts for it.

@@ -86,8 +86,9 @@ impl OverviewCache {
         let mut needs_full_pass = true;
         while !self.drop_table_if_unused() {
             if std::mem::take(&mut needs_full_pass) {
-                let mut keys: BTreeSet<Key> = table.borrow().keys().collect();
-                keys.extend(raft.read(all_keys));
+                let mut keys = raft.read(all_keys);
+                let current = BTreeSet::from_iter(keys.iter().copied());
+                keys.extend(table.borrow().keys().filter(|key| !current.contains(key)));
                 rebuild_rows(&raft, &table, keys).await;
                 // New requests wait for `is_filled`, which says that the first pass has finished. Wake them when it becomes true.
                 table.send_if_modified(|table| !std::mem::replace(&mut table.is_filled, true));
@@ -113,12 +114,10 @@ impl OverviewCache {
     }
 }
 
+/// The most recently active sessions come last, so that their rows get the highest revisions.
 fn all_keys(state: &State) -> Vec<Key> {
-    state
-        .runners()
-        .map(Key::for_runner)
-        .chain(state.sessions().map(|session| Key::Session(session.id)))
-        .collect()
+    let plain_runners = state.runners().map(Key::for_runner).filter(|key| matches!(key, Key::Runner(_)));
+    plain_runners.chain(state.sessions_by_activity().map(|session| Key::Session(session.id))).collect()
 }
 
 async fn apply_batch(raft: &Handle, table: &watch::Sender<Table>, batch: &AppliedBatch) {
@@ -139,7 +138,7 @@ async fn apply_batch(raft: &Handle, table: &watch::Sender<Table>, batch: &Applie
     if CAUSES_OF_WAITS.iter().any(|topic| topics.contains(topic)) {
         keys.extend(table.borrow().waiting_keys());
     }
-    rebuild_rows(raft, table, keys).await;
+    rebuild_rows(raft, table, Vec::from_iter(keys)).await;
     if !topics.is_empty() {
         table.send_modify(|table| topics.into_iter().for_each(|topic| table.mark_topic_changed(topic)));
     }
@@ -147,8 +146,8 @@ async fn apply_batch(raft: &Handle, table: &watch::Sender<Table>, batch: &Applie
 
 /// Rebuilds the rows with these keys from the replicated state. In this function, an *entry* is not a Raft entry. It is a row
 /// together with the data that decides who can see the row.
-async fn rebuild_rows(raft: &Handle, table: &watch::Sender<Table>, keys: BTreeSet<Key>) {
-    for chunk in Vec::from_iter(keys).chunks(ROWS_PER_READ) {
+async fn rebuild_rows(raft: &Handle, table: &watch::Sender<Table>, keys: Vec<Key>) {
+    for chunk in keys.chunks(ROWS_PER_READ) {
         let entries: Vec<_> =
             raft.read(|state| chunk.iter().map(|key| (*key, key.build_entry(state))).collect());
         table.send_if_modified(|table| {
@@ -162,12 +161,15 @@ async fn rebuild_rows(raft: &Handle, table: &watch::Sender<Table>, keys: BTreeSe
     }
 }
 
-/// Parses a cursor of the form `{prefix}ROWS.REMOVALS`. Both numbers are revisions of the table: the client has received all
-/// changed rows up to revision `ROWS`, and all removals of rows up to revision `REMOVALS`. Returns `None` if the cursor is
+/// Parses a cursor of the form `{prefix}ROWS.REMOVALS.UNSENT`, with the revisions of a [`Position`]. Returns `None` if the cursor is
 /// malformed or has another prefix.
 fn parse_cursor(cursor: &str, prefix: &str) -> Option<Position> {
-    let (rows, removals) = cursor.strip_prefix(prefix)?.split_once('.')?;
-    Some(Position { rows_revision: rows.parse().ok()?, removals_revision: removals.parse().ok()? })
+    let mut revisions = cursor.strip_prefix(prefix)?.splitn(3, '.').map(str::parse);
+    Some(Position {
+        rows_revision: revisions.next()?.ok()?,
+        removals_revision: revisions.next()?.ok()?,
+        unsent_done_revision: revisions.next()?.ok()?,
+    })
 }
 
 impl Api {
@@ -194,8 +196,9 @@ impl Api {
             if response != GetOverviewResponse::default() || Instant::now() >= deadline {
                 // How long ago a quorum confirmed that this node's state is up to date.
                 let age = self.raft.last_quorum_confirmation().unwrap_or(self.started_at).elapsed();
+                let Position { rows_revision, removals_revision, unsent_done_revision } = new_position;
                 response.cursor =
-                    format!("{prefix}{}.{}", new_position.rows_revision, new_position.removals_revision);
+                    format!("{prefix}{rows_revision}.{removals_revision}.{unsent_done_revision}");
                 response.age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
                 response.time_unix_ms = id::millis_to_proto(self.raft.read(|state| self.current_time(state)));
                 return Ok(response);

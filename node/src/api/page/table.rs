@@ -1,16 +1,21 @@
 //! The table behind the web page's overview of coding-agent sessions and runners. Each change gets the next revision number, and
 //! rows are stored by the revision of their last change. The updates that a client needs are therefore one range of the table.
+//!
+//! Most rows of a busy cluster are finished work. A new client gets those last and newest first, so that it can show the rest at once.
 
 use std::collections::BTreeMap;
 
 use stratavore_model::ProjectName;
 use stratavore_model::identity::role::{Roles, UserRole};
+use stratavore_model::session::status::Stage;
 use stratavore_proto::v1::{GetOverviewResponse, OverviewRow};
 
 use super::rows::Key;
 
 /// The maximum number of rows in one response.
 const PAGE_MAX: usize = 2000;
+/// How many finished rows come with the last of the others.
+const FIRST_DONE_MAX: usize = 100;
 /// The maximum number of removals that are remembered. A client that has missed an older removal must load all rows again.
 const REMOVED_MAX: usize = 10_000;
 
@@ -22,6 +27,30 @@ pub(super) struct Entry {
     /// The title to show to users who have only the viewer role. It is `Some` if the row's title and detail come from a session's
     /// conversation, which viewers are not allowed to read.
     pub(super) title_for_viewers: Option<String>,
+}
+
+impl Entry {
+    fn is_done(&self) -> bool {
+        self.row.stage == Stage::Done.as_str()
+    }
+
+    fn row_for(&self, roles: &Roles) -> OverviewRow {
+        let mut row = self.row.clone();
+        // Reading a conversation needs at least the developer role, which ranks above the viewer role.
+        if let Some(title) = &self.title_for_viewers
+            && !roles.has(UserRole::Developer, Some(&self.project))
+        {
+            (row.title, row.detail, row.reason) = (title.clone(), String::new(), String::new());
+            row.task_title = None;
+            if let Some(reason) = &mut row.status_reason {
+                reason.text.clear();
+            }
+            if let Some(pull) = &mut row.pull {
+                (pull.title, pull.detail) = Default::default();
+            }
+        }
+        row
+    }
 }
 
 #[derive(Debug, Default)]
@@ -98,30 +127,40 @@ impl Table {
                 && client.rows_revision.max(client.removals_revision) <= self.revision
         });
         // A client that loads all rows does not need the earlier removals.
-        let from = resumable.unwrap_or(Position { rows_revision: 0, removals_revision: self.revision });
+        let from = resumable.unwrap_or(Position {
+            rows_revision: 0,
+            removals_revision: self.revision,
+            unsent_done_revision: self.revision,
+        });
         let mut response = GetOverviewResponse { reset: resumable.is_none(), ..Default::default() };
-        let mut to = Position { rows_revision: self.revision, removals_revision: self.revision };
+        let mut to = Position { rows_revision: self.revision, removals_revision: self.revision, ..from };
         let may_view = |project: &ProjectName| roles.has(UserRole::Viewer, Some(project));
-        for (revision, entry) in
-            self.entries.range(from.rows_revision + 1..).filter(|(_, entry)| may_view(&entry.project))
-        {
+        for (revision, entry) in self.entries.range(from.rows_revision + 1..) {
+            if (*revision <= from.unsent_done_revision && entry.is_done()) || !may_view(&entry.project) {
+                continue;
+            }
             if response.rows.len() == PAGE_MAX {
                 (response.more, to.rows_revision) = (true, revision - 1);
                 break;
             }
-            let mut row = entry.row.clone();
-            // Reading a conversation needs at least the developer role, which ranks above the viewer role.
-            if let Some(title) = &entry.title_for_viewers
-                && !roles.has(UserRole::Developer, Some(&entry.project))
-            {
-                (row.title, row.detail, row.reason) = (title.clone(), String::new(), String::new());
-                row.task_title = None;
-                if let Some(reason) = &mut row.status_reason {
-                    reason.text.clear();
+            response.rows.push(entry.row_for(roles));
+        }
+        if !response.more {
+            let is_first = from.rows_revision < from.unsent_done_revision;
+            let rows_max =
+                if is_first { PAGE_MAX.min(response.rows.len() + FIRST_DONE_MAX) } else { PAGE_MAX };
+            to.unsent_done_revision = 0;
+            for (revision, entry) in self.entries.range(..=from.unsent_done_revision).rev() {
+                if !entry.is_done() || !may_view(&entry.project) {
+                    continue;
                 }
-                row.pull.iter_mut().for_each(|pull| (pull.title, pull.detail) = Default::default());
+                if response.rows.len() == rows_max {
+                    (response.more, response.only_done_remain) = (true, true);
+                    to.unsent_done_revision = *revision;
+                    break;
+                }
+                response.rows.push(entry.row_for(roles));
             }
-            response.rows.push(row);
         }
         let removed =
             self.removed.range(from.removals_revision + 1..).filter(|(_, (project, _))| may_view(project));
@@ -140,6 +179,8 @@ pub(super) struct Position {
     pub(super) rows_revision: u64,
     /// Applies to topics too.
     pub(super) removals_revision: u64,
+    /// The finished rows up to this revision are still to be sent, whatever `rows_revision` says.
+    pub(super) unsent_done_revision: u64,
 }
 
 #[cfg(test)]
@@ -180,6 +221,52 @@ mod tests {
         assert_eq!((second.reset, second.more, second.rows.len()), (false, false, 1));
         assert_eq!((second.removed, second.topics), (vec!["0".to_owned()], vec!["host".to_owned()]));
         assert_eq!(table.updates_since(Some(position), &ADMIN).0, GetOverviewResponse::default());
+    }
+
+    #[test]
+    fn finished_rows_come_last_and_newest_first_and_no_change_meanwhile_is_missed() {
+        let staged = |number: usize, stage: Stage| {
+            let mut entry = entry(number, "web").unwrap();
+            entry.row.stage = stage.as_str().into();
+            Some(entry)
+        };
+        for (open, done) in
+            [(0, 0), (3, FIRST_DONE_MAX), (3, 3 * PAGE_MAX), (PAGE_MAX, 5), (PAGE_MAX + 7, 500)]
+        {
+            let mut table = Table::default();
+            for number in 0..open + done {
+                table.set(
+                    key(number),
+                    staged(number, if number < open { Stage::Review } else { Stage::Done }),
+                );
+            }
+            let (mut client, mut position, mut is_shown) = (BTreeMap::new(), None, false);
+            for page in 0.. {
+                let (response, next) = table.updates_since(position, &ADMIN);
+                assert!(response.rows.len() <= PAGE_MAX);
+                position = Some(next);
+                client.extend(response.rows.into_iter().map(|row| (row.id, row.stage)));
+                client.retain(|id, _| !response.removed.contains(id));
+                if !is_shown && (response.only_done_remain || !response.more) {
+                    is_shown = true;
+                    assert!((0..open).all(|number| client.contains_key(&number.to_string())));
+                    assert!(client.len() <= open + FIRST_DONE_MAX + 2);
+                    assert!(
+                        done == 0 || open == PAGE_MAX || client.contains_key(&(open + done - 1).to_string())
+                    );
+                }
+                if !response.more {
+                    break;
+                }
+                // An old task is taken up again, one is deleted, and an open one is finished.
+                table.set(key(open + 2 * page), staged(open + 2 * page, Stage::Working));
+                table.set(key(open + 2 * page + 1), None);
+                table.set(key(page), staged(page, Stage::Done));
+            }
+            let rows = table.entries.values().map(|entry| (entry.row.id.clone(), entry.row.stage.clone()));
+            assert_eq!(client, BTreeMap::from_iter(rows), "{open} open and {done} done");
+            assert_eq!(table.updates_since(position, &ADMIN).0, GetOverviewResponse::default());
+        }
     }
 
     #[test]

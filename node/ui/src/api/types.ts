@@ -738,6 +738,7 @@ export interface GetOverviewResponse {
   age_ms: number;
   cursor: string;
   more: boolean;
+  only_done_remain: boolean;
   removed: string[];
   reset: boolean;
   rows: OverviewRow[];
@@ -1150,6 +1151,7 @@ export interface ListSessionsRequest {
   like_session: string;
   like_text: string;
   newest: number;
+  overlapping: boolean;
   page_token: string;
   project: string;
   search: string;

@@ -28,7 +28,10 @@ export interface Item extends OverviewRow {
 }
 
 export const rows = signal<ReadonlyMap<string, Item>>(new Map());
+/** `rows` has all unfinished work. */
 export const loaded = signal(false);
+/** It has the older finished work too. */
+export const hasAllRows = signal(false);
 export const visible = signal(!document.hidden);
 const failure = signal<Failure | undefined>(undefined);
 /** When the last answer came, and how old its content was by then. */
@@ -90,10 +93,11 @@ function take(answer: GetOverviewResponse, afterGap: boolean): void {
   batch(() => {
     for (const name of answer.topics) topic(name).value++;
     if (afterGap || (answer.reset && loaded.value)) topic("all").value++;
-    if (answer.more) return;
+    if (answer.more && (loaded.value || !answer.only_done_remain)) return;
     if (coming) rows.value = coming;
     coming = undefined;
     loaded.value = true;
+    hasAllRows.value = !answer.more;
     failure.value = undefined;
     tick.value = Date.now();
     heard.value = { at: Date.now(), age: answer.age_ms };

@@ -7,7 +7,7 @@ import { Age, Empty, Filter, Heading, Loading, NewSession, Problem } from "../pa
 import { StatusBadge, summaryOf } from "../parts/Status";
 import { VirtualList } from "../parts/VirtualList";
 import { byGroup, counted, GROUP_NAMES, GROUPS, isNewFarm, matcher, sorted, type Group } from "../state/groups";
-import { loaded, rows, type Item } from "../state/live";
+import { hasAllRows, loaded, rows, type Item } from "../state/live";
 import { isDeveloper } from "../state/me";
 import { depthOf, useTips } from "../state/merging";
 import { usePreviews } from "../state/previews";
@@ -41,6 +41,9 @@ function useFound(): [Record<Group, Item[]>, Search] {
   }, [sorted.value, filter, showsArchive, onlyLive, search.excerpts]);
   return [found, search];
 }
+
+/** The older finished tasks arrive after the list is first shown. */
+const orMore = (group: Group) => (group === "done" && !hasAllRows.value ? "+" : "");
 
 export function Sessions() {
   const only = parameter("stage");
@@ -95,7 +98,7 @@ export function Sessions() {
                 aria-pressed={only === stage}
                 onClick={() => setParameter("stage", only === stage ? "" : stage)}
               >
-                <strong>{(narrow.value ? compact : number)(found[stage].length)}</strong>
+                <strong>{(narrow.value ? compact : number)(found[stage].length) + orMore(stage)}</strong>
                 <span>{GROUPS[stage][narrow.value ? "short" : "label"]}</span>
               </button>
             ))}
@@ -109,7 +112,9 @@ export function Sessions() {
               select={(ids) => setSelected(new Set(ids))}
             />
           )}
-          {lines.length === 0 ? (
+          {lines.length === 0 && !hasAllRows.value ? (
+            <Loading />
+          ) : lines.length === 0 ? (
             <Empty icon="search" title={search.isBusy ? "Searching the conversations…" : "Nothing matches"}>
               <a class="button" href="#/sessions">
                 Show all tasks
@@ -126,7 +131,7 @@ export function Sessions() {
               {(line) =>
                 typeof line === "string" ? (
                   <h2 class="group">
-                    {GROUPS[line].label} <span>{number(found[line].length)}</span>
+                    {GROUPS[line].label} <span>{number(found[line].length) + orMore(line)}</span>
                   </h2>
                 ) : (
                   <div class="selectable">
@@ -158,6 +163,7 @@ function Aside({ search }: { search: Search }) {
   const archived = sorted.value.length - counted.value.length;
   const older = [...search.excerpts.keys()].filter((id) => !rows.value.has(id)).length;
   const isPartial = parameter("archived") || parameter("live");
+  if (!hasAllRows.value) return null;
   if (!isPartial && !search.isCut && previews + archived + older === 0) return null;
   return (
     <p class="chips quiet beside-list">

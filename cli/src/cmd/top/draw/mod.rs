@@ -154,6 +154,7 @@ fn summary_line(state: &State) -> Line<'static> {
         }
         Some((age, _)) => Span::styled(format!("{age} old"), style_for(Tone::Dim)),
     };
+    let resting = if state.data.are_sessions_cut { "newest resting" } else { "resting" };
     let counts = [
         (state.count_in_group(Group::Waiting), "waiting", Tone::Warning),
         (state.data.alarms.len(), "alarms", Tone::Bad),
@@ -162,7 +163,7 @@ fn summary_line(state: &State) -> Line<'static> {
         (state.count_in_group(Group::Idle), "idle", Tone::Plain),
         (state.count_in_group(Group::Queued), "queued", Tone::Plain),
         // A resting session has no running process, but can be resumed.
-        (state.count_in_group(Group::Resting), "resting", Tone::Dim),
+        (state.count_in_group(Group::Resting), resting, Tone::Dim),
     ];
     let mut line = Line::default();
     for (index, (count, word, tone)) in

@@ -12,7 +12,7 @@ import { QuestionCard } from "../../parts/QuestionCard";
 import { Badge, Empty, Loading, Prose } from "../../parts/small";
 import { reasonOf, StatusBadge, toneOf } from "../../parts/Status";
 import { groupOf, GROUPS, kindOf } from "../../state/groups";
-import { loaded, rows, type Item } from "../../state/live";
+import { hasAllRows, rows, type Item } from "../../state/live";
 import { isDeveloper } from "../../state/me";
 import { useQuery } from "../../state/query";
 import { openQuestions } from "../../state/questions";
@@ -47,7 +47,7 @@ export function Session({ id }: { id: string }) {
     return () => clearTimeout(timer);
   }, []);
   if (row) return <Known key={row.id} row={row} />;
-  if (!loaded.value || patient) return <Loading />;
+  if (!hasAllRows.value || patient) return <Loading />;
   return (
     <Empty icon="search" title="This task is not here">
       <p>
