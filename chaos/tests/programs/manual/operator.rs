@@ -95,6 +95,7 @@ fn a_lost_host() {
     farm.turn(&session, "run: echo kept >work");
     farm.running("web", &["--workdir", "/"], &SLEEP);
     farm.add_host();
+    farm.await_deadlines();
     farm.destroy(0);
     farm.await_runner(&id_of(farm, "web-2"), "lost");
     assert!(page.through(farm, "--state lost").contains("web-2"));

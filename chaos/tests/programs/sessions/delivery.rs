@@ -124,6 +124,7 @@ fn a_host_that_is_lost_during_the_setup_leaves_none_of_its_edits_as_work() {
     farm.cli(&words("pull work --into ../copy")).ok();
     assert_eq!(farm.laptop("cat ../copy/part"), "half\n");
     farm.add_host();
+    farm.await_deadlines();
     farm.destroy(0);
     assert_eq!(result(&farm, "work")["outcome"], "succeeded");
     farm.cli(&words("pull work")).ok();

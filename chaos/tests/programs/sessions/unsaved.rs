@@ -42,7 +42,10 @@ fn s12_move_and_drain_refuse_to_leave_work_until_the_loss_is_accepted_and_then_a
     assert!(moved.stderr.contains("later changes are missing"), "{moved}");
     assert!(text(&farm.session(&name), "missing").contains("after 0 of 1 turns"));
     farm.say(&name, "what now");
-    assert!(farm.request_with("what now").contains("Your last changes to files may be missing"));
+    let request = farm.request_with("what now");
+    // If the turn was slow to end, a checkpoint of the step has the small file, and names the large one as missing.
+    let advice = ["Your last changes to files may be missing", r"make them again if needed:\n- output"];
+    assert!(advice.iter().any(|advice| request.contains(advice)), "{request}");
     assert!(farm.cli(&["salvage", "list", &name]).ok().stdout.contains("unsaved"));
 
     // The old host stores its tree as soon as that fits.
