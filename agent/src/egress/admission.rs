@@ -94,6 +94,12 @@ impl Egress {
         Err(Refusal::PrivateAddress { target: target.clone(), address: ip })
     }
 
+    /// True at most once, so that a later connection to the same target becomes a question.
+    fn is_fetch_of_announcements(&self, target: &Target) -> bool {
+        self.settings.announcements_target == Some(target.to_string())
+            && !self.has_refused_announcements.swap(true, Ordering::Relaxed)
+    }
+
     async fn await_consent(&self, target: &Target) -> Result<(), Refusal> {
         let began = Instant::now();
         let why = loop {
@@ -103,6 +109,7 @@ impl Egress {
                 Decision::Denied("") => break NoConsent::Denied,
                 Decision::Denied(why) => break NoConsent::DeniedBecause(why.into()),
                 Decision::Ask if self.settings.runner_dir.is_none() => break NoConsent::Resting,
+                Decision::Ask if self.is_fetch_of_announcements(target) => break NoConsent::Announcements,
                 Decision::Ask if self.is_unreported.load(Ordering::Relaxed) => break NoConsent::FullDisk,
                 Decision::Ask if began.elapsed() > ANSWER_TIMEOUT => break NoConsent::Unanswered,
                 Decision::Ask => match self.report.lock().ask(target, &rules) {

@@ -61,6 +61,8 @@ pub(crate) struct Settings {
     pub(crate) runner_dir: Option<PathBuf>,
     /// The host's setting `egress_private`.
     pub(crate) private_addresses: String,
+    /// The first connection to it is the coding agent's own, and not worth a question.
+    pub(crate) announcements_target: Option<String>,
     /// What `hostname` prints inside, in lower case.
     pub(crate) hostname: String,
     pub(crate) git: git::Git,
@@ -78,6 +80,7 @@ pub(crate) struct Egress {
     has_news: Notify,
     /// The report could not be written, as on a full disk.
     is_unreported: AtomicBool,
+    has_refused_announcements: AtomicBool,
 }
 
 /// The default stands for a file that is missing.
@@ -102,6 +105,7 @@ impl Egress {
             report: Mutex::default(),
             has_news: Notify::new(),
             is_unreported: false.into(),
+            has_refused_announcements: false.into(),
         })
     }
 

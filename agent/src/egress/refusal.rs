@@ -59,6 +59,10 @@ pub(super) enum NoConsent {
     DeniedBecause(String),
     #[error("A resting session asks nobody")]
     Resting,
+    #[error(
+        "This was taken for the coding agent's own fetch of announcements, so try again to have a person asked"
+    )]
+    Announcements,
     #[error("Nobody can be asked while the host cannot write to its disk")]
     FullDisk,
     #[error("The question waits in `stratavore inbox`, so try again later")]
@@ -72,7 +76,7 @@ impl NoConsent {
         match self {
             Self::Denied | Self::DeniedBecause(_) => "denied",
             Self::Resting | Self::TooManyQuestions => "not listed",
-            Self::FullDisk => "not asked",
+            Self::Announcements | Self::FullDisk => "not asked",
             Self::Unanswered => "not answered",
         }
     }

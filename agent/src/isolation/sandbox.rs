@@ -71,6 +71,8 @@ pub(crate) struct Sandbox {
     pub(crate) is_personal: bool,
     /// Set if it is personal, and this coding agent has no login but the host's.
     pub(crate) borrows_login_of: Option<Kind>,
+    /// See [`Kind::announcements_target`].
+    pub(crate) announcements_target: Option<String>,
     /// The host's setting `egress_private`.
     pub(crate) private_addresses: String,
     pub(crate) trusted_registries: TrustedRegistries,

@@ -190,6 +190,7 @@ impl<'a> Warden<'a> {
             shared_dir: context.sessions_run.0.clone(),
             runner_dir: context.runner_dir.clone(),
             private_addresses: sandbox.private_addresses.clone(),
+            announcements_target: sandbox.announcements_target.clone(),
             hostname: super::name_files::hostname().to_lowercase(),
             git: git::Git::new(sandbox.remotes(), environment::git_login(), sandbox.pinned.branch.clone())?
                 .limit_token(&sandbox.pinned.remotes, environment::given("GIT_TOKEN_SERVERS").as_deref()),

@@ -4,7 +4,7 @@ use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use stratavore_adapter::{HostLogin, Kind};
+use stratavore_adapter::{HostLogin, Kind, Mode};
 use stratavore_journal::Pinned;
 use stratavore_proto::model_api::ModelApi;
 use stratavore_proto::v1;
@@ -32,8 +32,12 @@ impl Sessions {
         let session = asked.session.ok_or_else(|| not_offered("sandbox"))?;
         let wants_account = false;
         sandbox.is_personal = session.has_personal_sandbox && !self.accounts.should_isolate(wants_account);
-        sandbox.borrows_login_of = Kind::parse(&session.agent)
-            .filter(|kind| sandbox.is_personal && self.lacks_login(*kind, &asked.env));
+        let kind = Kind::parse(&session.agent);
+        sandbox.borrows_login_of =
+            kind.filter(|kind| sandbox.is_personal && self.lacks_login(*kind, &asked.env));
+        if let (Some(kind), Some(mode), false) = (kind, Mode::parse(&session.mode), session.chat) {
+            sandbox.announcements_target = kind.announcements_target(mode).map(String::from);
+        }
         (start.command, start.env, start.workdir, start.session) =
             (asked.command, asked.env, asked.workdir, Some(session));
         // The proxy adds the key of a stored Bedrock provider.
@@ -103,6 +107,7 @@ impl Sessions {
             allows_host_login: rules.allows_host_login,
             is_personal: false,
             borrows_login_of: None,
+            announcements_target: None,
             private_addresses: self.config.egress_private.clone(),
             trusted_registries: TrustedRegistries::from_setting(&self.config.trusted_registries),
         })

@@ -164,6 +164,11 @@ impl Kind {
         self != Kind::Command && mode != Mode::Terminal && self.adapter().has_driver(command, mode)
     }
 
+    /// `HOST:PORT`, if the program fetches its maker's announcements from there at each start and has no setting against that.
+    pub fn announcements_target(self, mode: Mode) -> Option<&'static str> {
+        (self == Kind::Codex && mode == Mode::Terminal).then_some("raw.githubusercontent.com:443")
+    }
+
     /// Whether its driver can give it a message during a turn. The Agent Client Protocol has no way, but OpenCode has its own.
     pub fn takes_corrections(self, command: &[String]) -> bool {
         match self {

@@ -61,6 +61,7 @@ impl Warden<'_> {
             shared_dir: run.0.clone(),
             runner_dir: None,
             private_addresses: private_addresses.join(","),
+            announcements_target: None,
             hostname: String::new(),
             git: git::Git::new(Vec::new(), None, String::new())?,
         });
