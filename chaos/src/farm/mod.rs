@@ -104,7 +104,7 @@ impl LocalFarm {
             agents: Vec::new(),
             network: None,
         };
-        for name in ["home", "run", "tmp", "logs", "work", "calls"] {
+        for name in ["home", "run", "tmp", "logs", "work", "syscalls"] {
             std::fs::create_dir_all(farm.root().join(name)).expect("make the farm's directories");
         }
         // XDG_RUNTIME_DIR must be private, or programs rightly refuse it.
@@ -218,7 +218,7 @@ impl LocalFarm {
     /// A line for each sync and each start of a program so far, if the plan is [`Plan::traced`].
     #[must_use]
     pub fn traced_calls(&self) -> String {
-        let files = std::fs::read_dir(self.path("calls")).expect("strace's directory").flatten();
+        let files = std::fs::read_dir(self.path("syscalls")).expect("strace's directory").flatten();
         files.map(|file| std::fs::read_to_string(file.path()).expect("strace's output") + "\n").collect()
     }
 

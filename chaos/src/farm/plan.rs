@@ -92,7 +92,8 @@ impl Plan {
     #[must_use]
     pub fn traced(mut self) -> Self {
         const CALLS: &str = "--trace=fsync,fdatasync,syncfs,sync_file_range,execve";
-        self.wrapper = &["strace", "-D", "-ff", "-qqy", "-s200", "--seccomp-bpf", CALLS, "-o../calls/thread"];
+        self.wrapper =
+            &["strace", "-D", "-ff", "-qqy", "-s200", "--seccomp-bpf", CALLS, "-o../syscalls/thread"];
         self
     }
 
