@@ -364,7 +364,7 @@ fn missing_features(host: &Host) -> Vec<(String, Remedy)> {
     let has = |feature: &str| host.features.iter().any(|f| f == feature);
     let mut missing_features = Vec::new();
     if !has("cgroup2") && !has("pidns") {
-        let consequence = "has neither cgroup v2 nor PID namespaces: to stop a runner, the host agent must search for its \
+        let consequence = "has neither cgroup v2 nor PID namespaces for plain runners: to stop one, the host agent must search for its \
                            processes, and might miss some (shown as fence=weak)";
         let tasks = if has("sandbox-fence") {
             "only tasks in a sandbox without Docker continue"

@@ -81,7 +81,7 @@ struct Rules {
     /// The time between two polls. The default is 30s.
     #[arg(long, value_name = "DURATION", value_parser = value::parse_duration)]
     poll: Option<Duration>,
-    /// How long a draft waits for CI to begin, before it is marked ready without. The default is 2m.
+    /// How long a draft waits for CI to begin, and then as long again out of draft. The default is 2m.
     #[arg(long, value_name = "DURATION", value_parser = value::parse_duration, help_heading = heading::CI)]
     ci_wait: Option<Duration>,
     /// How long after a push a job of CI without a result is overdue. The default is 2h.

@@ -104,7 +104,7 @@ fn check_namespaces() -> Check {
         && read_number("/proc/sys/kernel/unprivileged_userns_clone").is_none_or(|on| on > 0)
         && read_number("/proc/sys/kernel/apparmor_restrict_unprivileged_userns").is_none_or(|on| on == 0);
     if allowed {
-        return Check::ok("PID namespaces", "allowed for this user");
+        return Check::ok("PID namespaces", "allowed for this user, whose sandboxes get them");
     }
     Check::warn(
         "PID namespaces",

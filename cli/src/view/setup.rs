@@ -14,6 +14,10 @@ pub(crate) fn conclusion(setup: &Session) -> Vec<String> {
         return vec![format!("the repository has a {NAME} already")];
     }
     let mut lines = Vec::from_iter(report.notes.iter().filter(|note| note.starts_with("warning: ")).cloned());
-    lines.push(format!("the setup is proven and stored; `stratavore pull {name}` gets it as {NAME}"));
+    lines.push(if setup.pull.is_some() {
+        format!("the setup is proven and stored; a pull request of its own adds it as {NAME}")
+    } else {
+        format!("the setup is proven and stored; `stratavore pull {name}` gets it as {NAME}")
+    });
     lines
 }
