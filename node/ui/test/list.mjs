@@ -8,7 +8,7 @@ const ui = serve();
 
 const median = (values) => values.toSorted((a, b) => a - b)[values.length >> 1];
 
-/** From the start of the navigation, with an empty cache, to the frame with the first row of the whole list. */
+/** From the start of the navigation, with an empty cache, to the frame with the first row. */
 async function open() {
   const page = await (await newContext()).newPage();
   await page.goto(await ui.link());
@@ -24,6 +24,8 @@ async function open() {
   await page.evaluate(() => history.replaceState(null, "", "#/sessions"));
   await page.reload();
   const ms = await page.evaluate("shown");
+  // A plus sign marks a count that still lacks the older finished tasks.
+  await page.locator(".tile strong", { hasText: "+" }).waitFor({ state: "detached" });
   const counts = await texts(page, ".tile strong");
   assert.equal(
     counts.reduce((sum, text) => sum + Number(text.replace(",", "")), 0),

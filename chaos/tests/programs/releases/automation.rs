@@ -150,11 +150,18 @@ fn assert_conversations_go_on(farm: &ForgeFarm) {
     let working = farm.await_pull(WORKING, "working", "");
     farm.stub.teach(REVIEW, "run: echo sorrel >>plants ;; say: Sorrel is planted");
     farm.stub.teach(COMMENT, "run: echo quince >>plants ;; say: Quince is planted");
+    // Once the data is migrated, the comment can join the review's turn, even before its first request.
+    farm.stub.teach(
+        "\n\n[Stratavore] This has come while you were working",
+        "run: echo sorrel >>plants ;; run: echo quince >>plants ;; say: Quince is planted",
+    );
     farm.cli(&["hosts", "uncordon", HOST]).ok();
     farm.await_comment(number(&working), "Quince is planted");
     assert_eq!(farm.repo.file(&text(&working, "branch"), "plants").unwrap(), "rhubarb\nsorrel\nquince\n");
-    assert!(farm.request_with(COMMENT).contains("Rhubarb is planted"));
-    assert_eq!(farm.comments_of_bot(number(&working)).len(), 2);
+    let request = farm.request_with(COMMENT);
+    assert!(request.contains("Rhubarb is planted") && request.contains(REVIEW), "{request}");
+    let turns = if request.contains("answer both in your last reply") { 1 } else { 2 };
+    assert_eq!(farm.comments_of_bot(number(&working)).len(), turns);
     assert_eq!(
         farm.comments_of_bot(working["issue"].as_u64().unwrap()).len(),
         1,

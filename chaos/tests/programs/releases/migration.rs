@@ -44,6 +44,7 @@ fn assert_state_kept(farm: &LocalFarm, record: &Path) {
     let now = export(farm);
     let mut expected = recorded_export(record);
     apply_start(&mut expected, &now);
+    apply_due_schedule(&mut expected, &now);
     if needs_migration(record) {
         apply_migration(&mut expected, &now);
     }
@@ -89,6 +90,23 @@ fn apply_start(expected: &mut Value, now: &Value) {
             node["version"] = CURRENT.into();
             node["max_version"] = CURRENT_CLUSTER_VERSION.into();
         }
+    }
+}
+
+/// After years the recorded schedule is due. The leader launches its runner a second after the start, which can be before the export.
+fn apply_due_schedule(expected: &mut Value, now: &Value) {
+    let tables = &now["tables"];
+    let due_at = expected["tables"]["schedules"][0]["next_at"].as_u64();
+    let is_due = due_at.is_some() && due_at <= tables["clock"][0]["now"].as_u64();
+    let Some(launched) = tables["schedules"][0]["runners"].get(0).filter(|_| is_due) else { return };
+    adopt(expected, now, &["/tables/schedules/0/next_at", "/tables/schedules/0/runners"]);
+    let runners = tables["runners"].as_array().unwrap();
+    let at = runners.iter().position(|runner| runner["id"] == *launched).unwrap();
+    expected["tables"]["runners"].as_array_mut().unwrap().insert(at, runners[at].clone());
+    let mut projects = tables["projects"].as_array().unwrap().iter();
+    let project = projects.position(|project| project["name"] == runners[at]["project"]).unwrap();
+    for field in ["names_given", "served_at"] {
+        adopt(expected, now, &[&format!("/tables/projects/{project}/{field}")]);
     }
 }
 

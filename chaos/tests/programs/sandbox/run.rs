@@ -419,8 +419,9 @@ fn at_a_terminal_it_starts_the_local_cluster_and_takes_the_key_of_the_shell() {
         terminal.shows(question);
         terminal.type_bytes(b"\r");
     }
-    terminal.shows("has no checks");
+    terminal.shows("no tests were found");
     terminal.shows("| Heard: hello");
+    terminal.shows("no checks have run");
     assert!(terminal.wait().success());
     let mut terminal = farm.terminal_of(&farm.bare_command(&["run", "--name", "slow", WAITS]), 60, 200);
     terminal.shows("/tmp/go");
