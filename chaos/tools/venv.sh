@@ -33,6 +33,9 @@ python3 -m venv --clear "$home" || {
 }
 "$home/bin/pip" install --quiet --disable-pip-version-check --no-compile "${packages[@]}"
 if [ "$1" = embedder ]; then
-  "$home/bin/hf" download --quiet Xenova/all-MiniLM-L6-v2 tokenizer.json onnx/model.onnx --local-dir "$home/model" >/dev/null
+  # Asked for several files at once, the client fails if HF_HUB_ETAG_TIMEOUT is very large.
+  for file in tokenizer.json onnx/model.onnx; do
+    "$home/bin/hf" download --quiet Xenova/all-MiniLM-L6-v2 "$file" --local-dir "$home/model" >/dev/null
+  done
 fi
 echo "${packages[*]}" >"$home/installed"
