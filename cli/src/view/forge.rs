@@ -255,7 +255,9 @@ pub(crate) fn print_connection(output: Output, done: &ConnectForgeResponse) -> R
         ("merge checks", &describe_merge_checks(&forge)),
         (
             "polls",
-            &format!("every {poll}; a draft waits {ci_wait} for CI to begin, and {ci_timeout} for its end"),
+            &format!(
+                "every {poll}; waits {ci_wait} for CI to begin on a draft, {ci_wait} more once it is ready, and {ci_timeout} for its end"
+            ),
         ),
         (
             "webhook",
