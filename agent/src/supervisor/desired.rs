@@ -55,11 +55,13 @@ pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Effect
         match RunnerKey::from_wire(&order.runner, order.epoch.as_ref()) {
             Ok(key) => {
                 set.listed.insert(key.clone());
-                // A new incarnation cancels all starts that an earlier one had ordered.
-                let is_cancelled = key.epoch().incarnation < index.incarnation;
-                let is_start_allowed = !is_stale && key.epoch() <= index && !is_cancelled;
+                // A new incarnation cancels all starts that an earlier one had ordered. Its other orders hold: nothing else ends
+                // a runner whose start never arrived here.
+                let is_cancelled =
+                    key.epoch().incarnation < index.incarnation && order.want() == v1::Want::Run;
+                let is_current = !is_stale && key.epoch() <= index && !is_cancelled;
                 let paused = order.paused;
-                on_order(core, key.clone(), order, desired.full, is_start_allowed, &mut set.intents, out);
+                on_order(core, key.clone(), order, desired.full, is_current, &mut set.intents, out);
                 // Unlike a stop, a pause can be withdrawn, so an old order must not count.
                 if !is_stale {
                     super::pause::on_order(core, &key, paused, out);
@@ -115,7 +117,7 @@ fn on_order(
     key: RunnerKey,
     order: v1::DesiredRunner,
     is_full_set: bool,
-    is_start_allowed: bool,
+    is_current: bool,
     intents: &mut Vec<RunnerKey>,
     out: &mut Effects,
 ) {
@@ -142,7 +144,7 @@ fn on_order(
         core.dirty.remove(&key);
         on_missing_directory(core, key, out);
     } else if core.runners.contains_key(&key) {
-        on_order_for_known_epoch(core, &key, want, order.start, is_start_allowed, intents, out);
+        on_order_for_known_epoch(core, &key, want, order.start, is_current, intents, out);
     } else if core.settled.contains(&key) {
         // The cluster has already acknowledged that this epoch has ended. A full set that still lists it comes from a restored
         // or lagging node, so the exit must be read from disk and reported again.
@@ -152,7 +154,7 @@ fn on_order(
     } else if order.ran {
         on_missing_directory(core, key, out);
     } else {
-        on_order_for_unknown_epoch(core, key, want, order.start, is_start_allowed, intents, out);
+        on_order_for_unknown_epoch(core, key, want, order.start, is_current, intents, out);
     }
 }
 
@@ -184,7 +186,7 @@ fn on_order_for_known_epoch(
     key: &RunnerKey,
     want: DesiredState,
     start: Option<v1::RunnerStart>,
-    is_start_allowed: bool,
+    is_current: bool,
     intents: &mut Vec<RunnerKey>,
     out: &mut Effects,
 ) {
@@ -204,7 +206,7 @@ fn on_order_for_known_epoch(
         // After a restart, the agent might not know whether it had spawned the shim. The order is kept in case the shim still
         // has to be spawned, since the node will not send the order again.
         let is_spawn_uncertain = entry.phase == Phase::Starting && entry.start_request.is_none();
-        if !is_start_allowed || !(is_waiting || is_spawn_uncertain) {
+        if !is_current || !(is_waiting || is_spawn_uncertain) {
             return;
         }
         // An intent that was found on disk after a restart has been waiting for this order. The intent is recorded again, since
@@ -244,11 +246,11 @@ fn on_order_for_unknown_epoch(
     key: RunnerKey,
     want: DesiredState,
     start: Option<v1::RunnerStart>,
-    is_start_allowed: bool,
+    is_current: bool,
     intents: &mut Vec<RunnerKey>,
     out: &mut Effects,
 ) {
-    if !is_start_allowed || key.epoch() <= core.forgotten_up_to {
+    if !is_current || key.epoch() <= core.forgotten_up_to {
         // Either the order is outdated, or the epoch is at or below `forgotten_up_to`. An epoch that old might have run here and
         // had its directory removed since. Starting the epoch could run it a second time.
         warn!(runner = %key, seen = %core.seen, "an order is ignored: it is outdated, or its epoch might have run already");
@@ -418,6 +420,33 @@ mod tests {
         let index = Some(Epoch::new(2, 2).into());
         on_desired(&mut core, v1::Desired { index, runners, full: true, ..Default::default() }, &mut out);
         assert!(matches!(&out[0], Effect::EndUnstarted { key, .. } if *key == requested), "{out:?}");
+    }
+
+    #[test]
+    fn p30_a_stop_from_before_a_recovery_ends_a_runner_whose_start_never_arrived() {
+        let key = runner_key(1, Epoch::new(1, 3));
+        for (want, seen, is_ended) in [
+            (v1::Want::Stop, Epoch::new(1, 2), true),
+            // It might have run here.
+            (v1::Want::Stop, Epoch::new(1, 3), false),
+            (v1::Want::Run, Epoch::new(1, 2), false),
+            (v1::Want::Gone, Epoch::new(1, 2), true),
+        ] {
+            let inventory = Inventory { seen, ..Inventory::default() };
+            let (mut core, mut out) = (Core::new(identity(), inventory), Effects::new());
+            let runners = vec![v1::DesiredRunner {
+                runner: key.runner_id().into(),
+                epoch: Some(key.epoch().into()),
+                want: want.into(),
+                start: Some(v1::RunnerStart::default()),
+                ..Default::default()
+            }];
+            let index = Some(Epoch::new(2, 2).into());
+            on_desired(&mut core, v1::Desired { index, runners, full: true, ..Default::default() }, &mut out);
+            let ends = |effect: &Effect| matches!(effect, Effect::EndUnstarted { .. });
+            assert_eq!(out.iter().any(ends), is_ended, "{want:?} after {seen}: {out:?}");
+            assert_eq!(core.runners.contains_key(&key), is_ended, "{want:?} after {seen}");
+        }
     }
 
     #[test]
