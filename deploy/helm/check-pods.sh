@@ -62,7 +62,7 @@ check_forming() {
   use_service
   eventually "these hosts offer no sandboxes" hosts_have no-sandbox:
   serve_model $machine
-  start_session plain
+  start_session plain --isolation process
   turn plain installed
 }
 
@@ -156,6 +156,7 @@ show_logs() {
   kubectl get pods --output wide
   kubectl events --types Warning | tail --lines 20
   kubectl logs --selector app.kubernetes.io/name=stratavore --all-containers --prefix --ignore-errors --tail 20
+  person sessions
 }
 
 case ${1:-} in
