@@ -115,6 +115,9 @@ impl Contribution {
 
     /// Call it once, when the session has come to rest after the merge.
     pub(crate) fn note_missed_work(&mut self, session: Option<&Session>) -> Option<LeftOut> {
+        if let Some(session) = session.filter(|session| self.has_only_taken_foreign_head(session)) {
+            self.notes.examined = session.revision();
+        }
         let left_out = session.and_then(|session| self.left_out(session));
         self.status.detail = left_out.map_or(messages::MERGED, LeftOut::detail).into();
         if let Some(crate::stack::Place::On(parent)) = self.notes.stack.as_ref().map(crate::Stack::place)
@@ -129,6 +132,13 @@ impl Contribution {
             self.say(self.pull_request(), "missed".into(), text.into());
         }
         left_out
+    }
+
+    /// Whether its last run has only fetched and checked a person's commit, which the merge includes.
+    fn has_only_taken_foreign_head(&self, session: &Session) -> bool {
+        self.notes.turns_before_foreign_head == Some(session.turns)
+            && session.is_last_run_woken
+            && session.activity == Activity::Done
     }
 
     /// Whoever merges has decided against an unfinished run of the cluster's, such as a repair for CI, but not against a person's.

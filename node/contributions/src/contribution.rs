@@ -92,6 +92,9 @@ pub struct Notes {
     pub(crate) needs_run: bool,
     /// A person's turn has changed files, and they have not reached the branch yet.
     pub(crate) has_unpushed_turn: bool,
+    /// A session that had nothing unpublished is taking in somebody else's commit. With the number of its turns before that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) turns_before_foreign_head: Option<u32>,
     pub(crate) merges_base: bool,
     /// That run is only for its checks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -240,6 +240,7 @@ impl Contribution {
             Outcome::Published(commit) => self.published(session, turn, &commit, now_ms),
         }
         self.notes.examined = session.revision();
+        self.notes.turns_before_foreign_head = None;
         self.notes.requests_served = requests;
         // A person may have spoken while the session worked, and that may be the way out.
         if self.has_person_waiting()

@@ -79,6 +79,32 @@ fn g9_a_finished_turn_is_left_out_if_the_merge_stops_the_run_that_commits_it() {
 }
 
 #[test]
+fn g9_a_persons_last_commit_is_no_work_that_the_merge_has_missed() {
+    for (case, tree_before, further_turns, expected) in [
+        ("the run only takes the commit in", "merged", 0, None),
+        ("the model repairs a check", "merged", 1, Some(LeftOut::Turn)),
+        ("a person had edited the session's files", "edited", 0, Some(LeftOut::Turn)),
+    ] {
+        let mut scene = Scene::with_pull_request();
+        scene.store_tree("merged");
+        scene.end_turn(Outcome::Published("c1".into()), Turn::default());
+        scene.store_tree(tree_before);
+        scene.row.saw_head("theirs", 0);
+        let turns = scene.session().turns;
+        assert!(scene.step().run.is_some(), "{case}");
+        scene.begin_run(true);
+        scene.session().turns = turns + further_turns;
+        scene.merge();
+        scene.store_tree("with theirs");
+        scene.end_run(Activity::Done);
+        scene.step();
+        assert_eq!(scene.row.status.left_out(), expected, "{case}");
+        let mentions_work = |text: &String| text.contains("does not include") || text.contains("unpublished");
+        assert_eq!(scene.comments.iter().any(mentions_work), expected.is_some(), "{case}");
+    }
+}
+
+#[test]
 fn g9_a_chat_that_outlasts_the_merge_is_not_done() {
     let mut scene = Scene::with_further_run(false);
     scene.session().activity = Activity::Idle { takes_messages: true };
