@@ -244,7 +244,7 @@ fn g5_a_session_from_the_forge_reaches_neither_the_cluster_nor_later_sessions() 
 #[test]
 fn g5_a_session_without_a_sandbox_gets_a_review_once_it_is_passed_on_or_has_moved() {
     let farm = farm(Kind::GitHub);
-    drop(farm.launch("web", &["--chat", "--name", "mine"], &CLAUDE));
+    drop(farm.launch("web", &["--chat", "--name", "mine", "--isolation", "process"], &CLAUDE));
     farm.await_session("mine", "idle", |session| session["state"] == "idle");
     farm.cli(&["pr", "mine"]).exits(5).says(&["has changed nothing"]);
     farm.turn("mine", "run: echo one >README");
