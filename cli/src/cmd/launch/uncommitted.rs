@@ -94,7 +94,10 @@ pub(crate) async fn confirm_session(
             let names = view::name_first_of(&work.paths, NAMES_MAX, work.files as usize);
             format!("what was uncommitted when {name} began, unless it has undone that: {names}")
         }
-        Err(_) => format!("anything that was uncommitted when {name} began, which cannot be listed now"),
+        Err(failure) => {
+            let why = failure.render_one_line();
+            format!("anything that was uncommitted when {name} began, which is unknown ({why})")
+        }
     };
     on_uncommitted.confirm(
         app,
