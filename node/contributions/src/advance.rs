@@ -86,6 +86,7 @@ impl Contribution {
         self.notes.threads.clone_from(&session.threads);
         self.relay_question(session, setting);
         self.forget_outdated_plan(session);
+        self.follow_published_work(session);
         self.follow_checks(session);
         let report = &mut self.notes.report;
         report.session.clone_from(&session.name);
@@ -465,7 +466,10 @@ impl Contribution {
             let has_leftovers = match is_merged.then(|| self.note_missed_work(session)).flatten() {
                 Some(LeftOut::Turn | LeftOut::Reply) => false,
                 Some(LeftOut::Files) => true,
-                _ => session.is_some_and(|session| session.revision().has_more_than(&self.notes.examined)),
+                _ => session.is_some_and(|session| {
+                    !self.has_published_all_work(session)
+                        && session.revision().has_more_than(&self.notes.examined)
+                }),
             };
             let farewell = for_forge::farewell(self, has_leftovers);
             // Without a pull request, the status comment says it.

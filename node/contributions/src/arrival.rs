@@ -115,7 +115,7 @@ impl Contribution {
 
     /// Call it once, when the session has come to rest after the merge.
     pub(crate) fn note_missed_work(&mut self, session: Option<&Session>) -> Option<LeftOut> {
-        if let Some(session) = session.filter(|session| self.has_only_taken_foreign_head(session)) {
+        if let Some(session) = session.filter(|session| self.has_published_all_work(session)) {
             self.notes.examined = session.revision();
         }
         let left_out = session.and_then(|session| self.left_out(session));
@@ -132,13 +132,6 @@ impl Contribution {
             self.say(self.pull_request(), "missed".into(), text.into());
         }
         left_out
-    }
-
-    /// Whether its last run has only fetched and checked a person's commit, which the merge includes.
-    fn has_only_taken_foreign_head(&self, session: &Session) -> bool {
-        self.notes.turns_before_foreign_head == Some(session.turns)
-            && session.is_last_run_woken
-            && session.activity == Activity::Done
     }
 
     /// Whoever merges has decided against an unfinished run of the cluster's, such as a repair for CI, but not against a person's.

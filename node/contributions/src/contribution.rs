@@ -18,6 +18,7 @@ use crate::measures::StuckCause;
 use crate::merge_checks::{Record, Standing};
 use crate::messages;
 use crate::outbox::{Comment, Outbox};
+use crate::published_work::PublishedWork;
 use crate::readiness::PushedChecks;
 use crate::resting::RestingCommit;
 use crate::revision::Revision;
@@ -92,9 +93,9 @@ pub struct Notes {
     pub(crate) needs_run: bool,
     /// A person's turn has changed files, and they have not reached the branch yet.
     pub(crate) has_unpushed_turn: bool,
-    /// A session that had nothing unpublished is taking in somebody else's commit. With the number of its turns before that.
+    /// `None` once the session may have work that is not pushed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) turns_before_foreign_head: Option<u32>,
+    pub(crate) published_work: Option<PublishedWork>,
     pub(crate) merges_base: bool,
     /// That run is only for its checks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -72,6 +72,8 @@ pub struct Session {
     pub person: String,
     pub runner: Option<RunnerId>,
     pub turns: u32,
+    /// The messages, tool calls and results of its conversation. 0 if its host does not count them.
+    pub steps: u64,
     pub activity: Activity,
     pub is_live: bool,
     /// Its run would get a message during its turn.

@@ -24,6 +24,7 @@ mod messages;
 mod migration;
 mod outbox;
 mod plan;
+mod published_work;
 mod readiness;
 pub mod referred;
 mod replies;

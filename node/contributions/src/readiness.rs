@@ -147,7 +147,6 @@ impl Contribution {
             .take_if(|obstacle| matches!(obstacle.kind, ObstacleKind::Unfinished | ObstacleKind::Head));
         if self.notes.obstacle.is_none() {
             self.notes.head.is_check_asked = true;
-            self.notes.turns_before_foreign_head = (!self.is_edited(session)).then_some(session.turns);
             // A run for a waiting message takes the commit along.
             self.notes.needs_run |= self.notes.waiting.is_empty();
         }

@@ -11,6 +11,7 @@ use crate::contribution::{Cause, Contribution, Head, ObstacleKind};
 use crate::facts::{Activity, Session, Setting, Turn};
 use crate::marker::digest;
 use crate::messages::{self, for_model};
+use crate::published_work::PublishedWork;
 use crate::resting::RestingCommit;
 
 /// How often in a row a session is asked to commit or merge before a person is.
@@ -177,8 +178,12 @@ impl Contribution {
         let was_requested = requests != self.notes.requests_served;
         let attempts = std::mem::take(&mut self.notes.attempts) + 1;
         self.note_progress(&outcome, attempts);
-        self.notes.has_unpushed_turn = !matches!(outcome, Outcome::Published(_) | Outcome::Empty)
+        let is_published = matches!(outcome, Outcome::Published(_) | Outcome::Empty);
+        self.notes.has_unpushed_turn = !is_published
             && (self.notes.has_unpushed_turn || (!session.is_last_run_woken && self.is_edited(session)));
+        if is_published {
+            self.notes.published_work = PublishedWork::of(session);
+        }
         match outcome {
             Outcome::Committed => return,
             Outcome::NotToAuthor(why) => {
@@ -240,7 +245,6 @@ impl Contribution {
             Outcome::Published(commit) => self.published(session, turn, &commit, now_ms),
         }
         self.notes.examined = session.revision();
-        self.notes.turns_before_foreign_head = None;
         self.notes.requests_served = requests;
         // A person may have spoken while the session worked, and that may be the way out.
         if self.has_person_waiting()

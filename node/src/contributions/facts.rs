@@ -55,17 +55,6 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
     let row = state.contribution(&contribution.id);
     let answer = row.and_then(|row| answer_to(state, &row.question));
     let session = session_of(state, project, contribution).map(|session| {
-        let mut usage = Usage::default();
-        let mut pricing = Pricing::Listed;
-        // The attempts that have lost are part of what the work has cost.
-        let attempts = session.attempt().into_iter().flat_map(|attempt| state.attempts(attempt.task));
-        let own = row.iter().flat_map(|row| &row.sessions).chain([&session.id]);
-        for id in BTreeSet::from_iter(own.chain(attempts.map(|attempt| &attempt.id))) {
-            pricing = pricing.max(spending::pricing(state, *id));
-            for reading in spending::meters(state, Some(&id.to_string())).flat_map(|meter| &meter.readings) {
-                usage = usage.plus(reading.usage);
-            }
-        }
         let owner = session.owning_runner(state);
         let scope = format!("session:{}", session.payer());
         let total = |unit| {
@@ -85,6 +74,7 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
             person: name_of(session.person(state)),
             runner: session.runner,
             turns: session.summary.turns,
+            steps: session.summary.steps,
             budget: Budget { tokens: total(Unit::Tokens), micro_usd: total(Unit::MicroUsd) },
             limit_warning: crate::convert::cost_limit::warning(session, state),
             is_out_of_budget: spending::budgets(state, Some(&scope)).any(spending::Budget::has_stopped_work),
@@ -121,12 +111,7 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
             plan: session.waiting_plan(state),
             proposed_steps: session.proposed_steps().len(),
             has_next_step: session.task.plan_part.as_ref().is_some_and(|part| part.has_next),
-            cost: Cost {
-                tokens: usage.tokens(),
-                micro_usd: usage.micro_usd,
-                is_unpriced: pricing == Pricing::Unknown,
-                is_extrapolated: pricing == Pricing::Extrapolated,
-            },
+            cost: cost(state, session, row),
             earlier_cost: earlier_cost(state, session, contribution),
             ..setup_facts(state, session)
         }
@@ -136,6 +121,26 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
     let lineage =
         is_open.then(|| super::lineage::of(state, session_of(state, project, contribution))).flatten();
     Facts { session, answer, lineage, ..Facts::default() }
+}
+
+/// Of all the contribution's sessions. The attempts that have lost are part of what the work has cost.
+fn cost(state: &State, session: &SessionRecord, row: Option<&ContributionRecord>) -> Cost {
+    let mut usage = Usage::default();
+    let mut pricing = Pricing::Listed;
+    let attempts = session.attempt().into_iter().flat_map(|attempt| state.attempts(attempt.task));
+    let own = row.iter().flat_map(|row| &row.sessions).chain([&session.id]);
+    for id in BTreeSet::from_iter(own.chain(attempts.map(|attempt| &attempt.id))) {
+        pricing = pricing.max(spending::pricing(state, *id));
+        for reading in spending::meters(state, Some(&id.to_string())).flat_map(|meter| &meter.readings) {
+            usage = usage.plus(reading.usage);
+        }
+    }
+    Cost {
+        tokens: usage.tokens(),
+        micro_usd: usage.micro_usd,
+        is_unpriced: pricing == Pricing::Unknown,
+        is_extrapolated: pricing == Pricing::Extrapolated,
+    }
 }
 
 fn earlier_cost(state: &State, session: &SessionRecord, contribution: &Contribution) -> Cost {

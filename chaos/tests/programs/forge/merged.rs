@@ -197,3 +197,33 @@ fn g9_a_follow_up_that_fails_after_the_merge_needs_a_person_and_can_go_on() {
     publish(&farm);
     assert_eq!(changed_paths(&farm, "note"), ["src/more", "src/rest"]);
 }
+
+#[test]
+fn g9_a_merge_during_the_checks_of_a_persons_commit_leaves_no_work_behind() {
+    let farm = checked_farm();
+    // A check run checks the commit, unless the checks get a key for a model. Then the session runs, and the merge stops it.
+    for (name, has_key_for_checks) in [("resting", false), ("woken", true)] {
+        if has_key_for_checks {
+            farm.secret("OPENAI_API_KEY", "a-key-for-checks");
+        }
+        farm.cli(&["run", "--name", name, &format!("run: echo good >src/{name}")]).ok();
+        farm.line(&format!("pr {name}"));
+        let pull = farm.await_ready(name);
+        let runner = farm.session(name)["runner"].clone();
+
+        farm.repo.commit("writer", &pull.branch, "Check for longer", &[("check", "sleep 10\n")]);
+        farm.await_session(name, "checking", |session| {
+            session["checks"]["state"] == "running" || session["change"]["checks"] == "running"
+        });
+        farm.repo.squash("writer", pull.number);
+
+        let farewell = farm.await_comment(pull.number, "The session has ended");
+        assert!(!farewell.contains("unpublished"), "{name}: {farewell}");
+        assert_eq!(farm.await_pull(name, "merged", "")["detail"], "the pull request was merged", "{name}");
+        let session = farm.session(name);
+        assert_eq!(session["runner"] != runner, has_key_for_checks, "{session}");
+
+        farm.repo.commit("writer", "main", "Check quickly", &[("check", "true\n")]);
+        farm.laptop("git pull -q");
+    }
+}

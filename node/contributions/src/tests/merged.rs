@@ -1,9 +1,11 @@
 //! What a merge leaves out, for every way in which a run can end beside it.
 
+use stratavore_model::RunnerId;
 use stratavore_model::forge::LeftOut;
 
 use super::*;
 use crate::Files;
+use crate::resting::RestingCommit;
 
 impl Scene {
     fn store_tree(&mut self, tree: &str) {
@@ -78,29 +80,105 @@ fn g9_a_finished_turn_is_left_out_if_the_merge_stops_the_run_that_commits_it() {
     assert!(scene.comments.iter().any(|text| text.contains("To get its unpublished work")));
 }
 
-#[test]
-fn g9_a_persons_last_commit_is_no_work_that_the_merge_has_missed() {
-    for (case, tree_before, further_turns, expected) in [
-        ("the run only takes the commit in", "merged", 0, None),
-        ("the model repairs a check", "merged", 1, Some(LeftOut::Turn)),
-        ("a person had edited the session's files", "edited", 0, Some(LeftOut::Turn)),
-    ] {
-        let mut scene = Scene::with_pull_request();
-        scene.store_tree("merged");
+/// What the model does in a run of the cluster's.
+#[derive(Debug, Clone, Copy)]
+enum Model {
+    IsUnused,
+    /// Its host does not say what it does.
+    IsUncounted,
+    BeginsTurn,
+    EndsTurn,
+}
+
+impl Scene {
+    /// The pull request has the tree `pushed`. The session has `before`, and then `after` once it has taken in a person's commit.
+    fn with_run_for_foreign_commit(before: &str, model: Model, after: &str) -> Self {
+        let mut scene = Self::with_pull_request();
+        let steps = if matches!(model, Model::IsUncounted) { 0 } else { 5 };
+        scene.session().steps = steps;
+        scene.store_tree("pushed");
         scene.end_turn(Outcome::Published("c1".into()), Turn::default());
-        scene.store_tree(tree_before);
+        scene.store_tree(before);
         scene.row.saw_head("theirs", 0);
         let turns = scene.session().turns;
-        assert!(scene.step().run.is_some(), "{case}");
-        scene.begin_run(true);
-        scene.session().turns = turns + further_turns;
-        scene.merge();
-        scene.store_tree("with theirs");
-        scene.end_run(Activity::Done);
-        scene.step();
-        assert_eq!(scene.row.status.left_out(), expected, "{case}");
-        let mentions_work = |text: &String| text.contains("does not include") || text.contains("unpublished");
-        assert_eq!(scene.comments.iter().any(mentions_work), expected.is_some(), "{case}");
+        assert!(scene.step().run.is_some());
+        let session = scene.session();
+        session.runner = Some(RunnerId::from_random([1; 10]));
+        (session.turns, session.steps) = match model {
+            Model::IsUnused | Model::IsUncounted => (turns, steps),
+            Model::BeginsTurn => (turns, steps + 2),
+            Model::EndsTurn => (turns + 1, steps + 4),
+        };
+        scene.store_tree(after);
+        scene
+    }
+
+    fn mentions(&self, words: &str) -> bool {
+        self.comments.iter().any(|text| text.contains(words))
+    }
+}
+
+#[test]
+fn g9_a_run_of_the_clusters_leaves_work_behind_only_if_the_model_or_a_person_has_edited() {
+    let stopped = || Activity::Failed("stopped".into());
+    // The files before the run, the model's part, the files afterwards, how the run ends, and whether work is left.
+    for (before, model, after, activity, has_work) in [
+        ("pushed", Model::IsUnused, "with theirs", Activity::Done, false),
+        ("pushed", Model::IsUnused, "with theirs", stopped(), false),
+        ("pushed", Model::IsUnused, "pushed", stopped(), false),
+        ("pushed", Model::BeginsTurn, "pushed", stopped(), false),
+        ("pushed", Model::EndsTurn, "pushed", Activity::Done, false),
+        ("pushed", Model::BeginsTurn, "half repaired", stopped(), true),
+        ("pushed", Model::EndsTurn, "repaired", Activity::Done, true),
+        ("pushed", Model::IsUncounted, "with theirs", stopped(), true),
+        ("pushed", Model::IsUnused, "pushed", Activity::Unstored, true),
+        ("edited", Model::IsUnused, "with theirs", Activity::Done, true),
+        ("edited", Model::IsUnused, "edited", stopped(), true),
+    ] {
+        for is_merged in [true, false] {
+            let case = format!("{before} {model:?} {after} {activity:?} merged: {is_merged}");
+            let mut scene = Scene::with_run_for_foreign_commit(before, model, after);
+            scene.thread.pull_request.as_mut().unwrap().is_merged = is_merged;
+            scene.thread.closed_at = Some(10);
+            assert!(scene.act("writer", comment("Thanks.")).stops, "{case}");
+            scene.end_run(activity.clone());
+            scene.step();
+            let is_published_again = has_work && is_merged && activity == Activity::Done;
+            assert!(scene.mentions("The session has ended"), "{case}");
+            assert_eq!(scene.row.has_missed_turn(), is_published_again, "{case}");
+            assert_eq!(scene.mentions("does not include"), is_published_again, "{case}");
+            assert_eq!(scene.mentions("unpublished work"), has_work && !is_published_again, "{case}");
+        }
+    }
+}
+
+#[test]
+fn g9_a_commit_that_the_host_merges_at_rest_is_no_work_but_a_persons_edit_is() {
+    // The files before the host's merge, those during its check run, and whether work is left.
+    for (before, during_check, has_work) in
+        [("pushed", "with theirs", false), ("edited", "with theirs", true), ("pushed", "edited", true)]
+    {
+        for is_last_run_woken in [true, false] {
+            let case = format!("{before} {during_check} woken: {is_last_run_woken}");
+            let mut scene = Scene::with_pull_request();
+            let session = scene.session();
+            (session.is_last_run_woken, session.can_be_committed_at_rest) = (is_last_run_woken, true);
+            scene.store_tree("pushed");
+            scene.end_turn(Outcome::Published("c1".into()), Turn::default());
+            scene.store_tree(before);
+            scene.row.saw_head("theirs", 0);
+            assert!(scene.step().run.is_none(), "{case}");
+            scene.store_tree("with theirs");
+            scene.end_turn(Outcome::Committed, Turn::default());
+            scene.row.notes.resting_commit = Some(RestingCommit::Checking);
+            scene.row.notes.examined = scene.facts.revision();
+            scene.session().check_run = Some(RunnerId::from_random([2; 10]));
+            scene.store_tree(during_check);
+            scene.merge();
+            assert!(scene.mentions("The session has ended"), "{case}");
+            let is_noted = scene.row.status.left_out().is_some() || scene.mentions("unpublished work");
+            assert_eq!(is_noted, has_work, "{case}");
+        }
     }
 }
 
