@@ -1,7 +1,7 @@
 //! Finds out how the open pull requests of a target fare on its newest commit, and with each other (rule G10).
 //!
 //! A *merge check* runs the target's checks on one of its commits, with some pull requests merged into it. Only their [`Record`]s are
-//! remembered. From those, [`plan`] derives each pull request's [`Standing`] and the check that is due next, so there is no queue.
+//! remembered. From those, `plan` derives each pull request's [`Standing`] and the check that is due next, so there is no queue.
 
 mod ledger;
 mod plan;
