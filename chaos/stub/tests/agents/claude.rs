@@ -147,7 +147,14 @@ fn without_a_key_the_login_of_the_host_is_used() {
     let login = serde_json::json!({"claudeAiOauth": {"accessToken": KEY, "expiresAt": 1u64 << 42, "scopes": ["user:inference"]}});
     host.write("home/.claude/.credentials.json", login.to_string());
     host.start.message = Some("again".into());
-    assert!(!host.run().exits(0).output().contains("secrets set"));
+    host.run();
+    // Only a person may let a conversation from another endpoint go on with a subscription.
+    if host.has_claude_since([2, 1, 361]) {
+        host.waits_for("Send this session to Anthropic?");
+        assert!(host.stub.requests().iter().all(|request| !request.body.contains("again")));
+        host.keys("2\n");
+    }
+    assert!(!host.exits(0).output().contains("secrets set"));
     assert_eq!(host.last_request().headers["authorization"], format!("Bearer {KEY}"));
     host.moved(Mode::Task, None);
 }

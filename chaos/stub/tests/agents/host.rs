@@ -141,6 +141,14 @@ impl Host {
         assert!(output.status.success(), "{script}: {output:?}");
     }
 
+    /// Whether this host's Claude Code has at least that version.
+    pub(crate) fn has_claude_since(&self, version: [u32; 3]) -> bool {
+        self.shell("claude --version >../version");
+        let text = fs::read_to_string(self.path("version")).unwrap();
+        let numbers = text.split(['.', ' ']).take(3).map(|number| number.parse::<u32>().unwrap());
+        numbers.ge(version)
+    }
+
     pub(crate) fn run(&mut self) -> &mut Host {
         remove_run_state(&self.start.dir);
         let mut command = Command::new("setsid");

@@ -88,6 +88,7 @@ fn both_programs_resume_behind_a_gap_in_the_transcript() {
         host.shell(&format!("CLAUDE_CONFIG_DIR=$PWD/../dir claude --resume {SESSION} -p damson </dev/null"));
         let request = host.last_request().body;
         let known = ["Heard: apricot", "Heard: cherry", "damson"].map(|words| request.contains(words));
-        assert_eq!(known, [false, true, true], "scripted: {is_scripted}");
+        let bridges_any_gap = host.has_claude_since([2, 1, 361]);
+        assert_eq!(known, [bridges_any_gap, true, true], "scripted: {is_scripted}");
     }
 }
